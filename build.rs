@@ -30,18 +30,18 @@ fn mimalloc() {
     println!("cargo:rustc-link-search=native={out}");
 }
 
-/// Lua 5.1 behind `src/lua/guard.h`, which says what for.
+/// Builds Lua 5.1 with `src/lua/guard.h` force-included. That header explains why.
 fn lua() {
     println!("cargo:rerun-if-changed=src/lua/guard.h");
     let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
     let target = env::var("TARGET").expect("cargo says what for");
 
-    // `lua-src` has no way to give flags, but its compiler takes them from the environment. If it ever
-    // did not, the engine would not link: the guard defines what that needs.
+    // `lua-src` accepts no flags, but its compiler reads them from the environment. If that ever changed, linking would
+    // fail, because the header defines symbols that the engine needs.
     let name = format!("CFLAGS_{target}");
     let others = env::var(&name).unwrap_or_default();
-    // Sums of whole numbers that overflow wrap around: some of Lua's checks expect it. A panic of what a
-    // script calls may pass through.
+    // `-fwrapv`: some of Lua's checks expect integer overflow to wrap. `-fexceptions`: a Rust panic in a callback may
+    // unwind through Lua.
     let flags = format!(
         "{others} -include '{folder}/src/lua/guard.h' -fwrapv -ffp-contract=off -fexceptions"
     );
@@ -51,7 +51,7 @@ fn lua() {
         env::set_var("CC_SHELL_ESCAPED_FLAGS", "1");
     }
 
-    // The same code in all builds: what a script does must not depend on it.
+    // Fixed options, so that a script behaves the same in every build profile.
     let mut lua = lua_src::Build::new();
     let lua = lua.debug(false).opt_level("2").build(lua_src::Lua51);
     lua.print_cargo_metadata();

@@ -1,4 +1,4 @@
-//! From a request's words to its command and its slot.
+//! Command lookup, ACL checks and slot hashing.
 
 use std::hint::black_box;
 

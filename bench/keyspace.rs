@@ -1,11 +1,11 @@
-//! Looking keys up and setting them: where all are in cache, and where none is.
+//! Key lookups and writes, with the data in and out of the CPU caches.
 
 use std::hint::black_box;
 
 use criterion::Criterion;
 use quorate::keyspace::{ChangeSink, Keyspace, WriteHandle};
 
-/// Keys that stay in the second-level cache, and keys that do not fit any.
+/// Key counts that fit in the L2 cache, and that fit in no cache.
 const COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];
 
 const NOW_MS: u64 = 1_700_000_000_000;

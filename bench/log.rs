@@ -9,10 +9,10 @@ use futures::channel::oneshot;
 use quorate::log::{self, Backend, Log, Options, Position, Record};
 use quorate::rt::{self, Doorbell, Runtime};
 
-/// Appends after which the log before them goes.
+/// The log is purged after this many appends.
 const PURGE_EVERY: u64 = 4096;
 
-/// How long so many appends take, one after the other. What purging takes is left out.
+/// Times `count` sequential appends, excluding purges.
 fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
     let doorbell = Doorbell::new().expect("an eventfd is to be had");
     let runtime = Runtime::new(rt::Backend::Uring, doorbell);
@@ -21,7 +21,7 @@ fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duratio
         .run(async |ring| {
             let opened = log::open(directory, Backend::Segment, Options::default(), &mut |_| {});
             let (log, _) = opened.expect("the log opens");
-            // The first one since the log was opened also notes on disk what it promises.
+            // Not timed: the first append after opening also updates the shutdown marker.
             ring.drive(append_all(&*log, 1, payload, sync)).await;
             let elapsed = ring.drive(append_all(&*log, count, payload, sync)).await;
             let closed = ring.drive(log.close()).await;

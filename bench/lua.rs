@@ -1,4 +1,4 @@
-//! Scripts: what one costs beside its commands.
+//! The overhead of scripts, excluding the commands they call.
 
 use std::hint::black_box;
 
@@ -6,7 +6,7 @@ use criterion::{Criterion, Throughput};
 use quorate::lua::{Input, Limits, Server, run};
 use quorate::resp::{Args, Error, Protocol, Reply};
 
-/// Answers at once: its commands cost nothing.
+/// A server whose commands return immediately.
 struct NoopServer;
 
 impl Server for NoopServer {

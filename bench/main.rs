@@ -1,8 +1,7 @@
-//! What single pieces of a request's way cost: one file for each hot module.
+//! Microbenchmarks of the request path, with one file for each hot module.
 //!
-//! `cargo bench -- --quick` looks at all of them, `cargo bench -- keyspace` at one longer.
-//! They say which piece to look at, not how fast the server is: claims about that come from
-//! `perf/`. Nothing asserts a time.
+//! `cargo bench -- --quick` runs all of them briefly; `cargo bench -- keyspace` runs one for longer. They show where to
+//! optimize, not how fast the server is: those figures come from `perf/`. Nothing asserts a time.
 
 mod command;
 mod keyspace;

@@ -1,4 +1,4 @@
-//! A message to another core and its answer: both awake, and both asleep in between.
+//! Round trips between two cores, either spinning or sleeping between messages.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ fn runtime(doorbell: Doorbell) -> Runtime {
     Runtime::new(Backend::Uring, doorbell).expect("the kernel gives an io_uring")
 }
 
-/// The next message. Sleeps for it, or looks again and again.
+/// Waits for the next message, by sleeping or by polling.
 async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
     loop {
         if let Some((_, message)) = mesh.receive() {
@@ -31,7 +31,7 @@ async fn receive(mesh: &mut Mesh<u64>, ring: &Ring, sleeps: bool) -> u64 {
     }
 }
 
-/// Sends every message back until it is told to stop.
+/// Echoes every message until it receives `STOP`.
 fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
     runtime(doorbell).run(async move |ring| {
         loop {
@@ -45,7 +45,7 @@ fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
     });
 }
 
-/// How long so many messages there and back take, one after the other.
+/// Times `count` sequential round trips.
 fn round_trips(count: u64, sleeps: bool) -> Duration {
     let doorbells: Vec<Doorbell> = (0..2)
         .map(|_| Doorbell::new().expect("an eventfd is to be had"))
@@ -55,7 +55,7 @@ fn round_trips(count: u64, sleeps: bool) -> Duration {
     let bells = doorbells.clone();
     let thread = std::thread::spawn(move || echo(remote, bells[1].clone(), sleeps));
     let elapsed = runtime(doorbells[0].clone()).run(async move |ring| {
-        // The first one waits for the other core to come up.
+        // The first round trip is not timed, because it waits for the other core to start.
         let mut started = Instant::now();
         for message in 0..=count {
             local.send(1, message);

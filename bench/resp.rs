@@ -1,4 +1,4 @@
-//! Bytes to requests, replies to bytes.
+//! Decoding requests and encoding replies.
 
 use std::hint::black_box;
 
@@ -7,7 +7,6 @@ use quorate::resp::{Decoded, Decoder, Protocol, Reply, encode};
 
 use crate::request;
 
-/// Requests of one pipeline.
 const PIPELINE_DEPTH: usize = 16;
 
 pub fn measure(criterion: &mut Criterion) {

@@ -1,4 +1,4 @@
-//! Running an entry: a delivery of so many SETs, each answered.
+//! Applying a log entry of `SET`s on a shard, including their replies.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quorate::shard::{BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMess
 use quorate::slot::slot_of;
 use quorate::value::Digest;
 
-/// Takes replies as a connection would, and counts as a core does.
+/// Buffers replies as a connection does, and records metrics as a core does.
 #[derive(Default)]
 struct BenchHost {
     out: Vec<u8>,

@@ -1,6 +1,6 @@
-//! What calls of an application cost, beside clients of the same node: see `README.md` here.
+//! Compares embedded calls with network clients of the same node: see `README.md` here.
 //!
-//! `cargo bench --bench embedded` prints a table for a record. The node has CPU 0; who asks has CPU 1, unless a line
+//! `cargo bench --bench embedded` prints a Markdown table. The node runs on CPU 0 and the caller on CPU 1, unless a row
 //! says otherwise. Needs `redis-benchmark`.
 
 use std::error::Error;
@@ -19,11 +19,11 @@ const VALUE: &str = "0123456789abcdef0123456789abcdef";
 const ROUNDS: usize = 5;
 const BATCH: usize = 100;
 
-/// How long each line takes in a round.
+/// Measuring time per row and round.
 const WINDOW: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // `cargo test --benches` only looks whether it is whole.
+    // `cargo test --benches` only checks that this builds and starts.
     if !std::env::args().any(|word| word == "--bench") {
         return Ok(());
     }
@@ -108,9 +108,9 @@ struct Bench {
     port: u16,
 }
 
-/// Has this thread run on one CPU alone.
+/// Pins this thread to one CPU.
 fn pin(cpu: usize) {
-    // SAFETY: the set is a plain value, and lives through the call. Where the CPU is not there, nothing changes.
+    // SAFETY: the set is a plain value that outlives the call. If the CPU does not exist, nothing changes.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(cpu, &mut set);
@@ -118,7 +118,7 @@ fn pin(cpu: usize) {
     }
 }
 
-/// Calls `work` for the window's time. How many things it did a second.
+/// Calls `work` repeatedly for `WINDOW`, and returns the operations per second.
 fn rate(mut work: impl FnMut(usize) -> usize) -> f64 {
     let (started, mut done) = (Instant::now(), 0);
     while started.elapsed() < WINDOW {
@@ -128,7 +128,7 @@ fn rate(mut work: impl FnMut(usize) -> usize) -> f64 {
 }
 
 impl Bench {
-    /// Keys in no order that a cache would like.
+    /// Picks keys in a cache-unfriendly order.
     fn key(&self, number: usize) -> &str {
         &self.keys[number.wrapping_mul(7_919) % KEYS]
     }
@@ -144,7 +144,7 @@ impl Bench {
         rate
     }
 
-    /// So many batches are under way.
+    /// The rate with `count` batches in flight.
     fn batches(&self, command: &str, count: usize) -> f64 {
         rate(|done| {
             let batches = (0..count).map(|batch| {
@@ -170,7 +170,7 @@ impl Bench {
         })
     }
 
-    /// What `redis-benchmark` says, 0 where there is none.
+    /// The rate that `redis-benchmark` reports, or 0 if it is unavailable.
     fn connections(&self, command: &str) -> f64 {
         let port = self.port.to_string();
         let words = [

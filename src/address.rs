@@ -1,9 +1,9 @@
-//! Where a node is reached: by clients, and by its peers.
+//! A node's address for clients and for peers.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// What is added to the client port where no peer port is given, as Redis Cluster does.
+/// The default offset of the peer port from the client port, as in Redis Cluster.
 pub const PEER_PORT_OFFSET: u16 = 10_000;
 
 /// A node's address, written `host:port` or `host:port@peerport`; an IPv6 host in brackets.
@@ -18,10 +18,10 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// The address of a node that listens for clients at `port`, for peers at the usual distance.
+    /// An address with client port `port` and the default peer port.
     ///
     /// # Errors
-    /// Where no port is left above `port`.
+    /// The default peer port would exceed 65535.
     pub fn new(host: impl Into<String>, port: u16) -> Result<Self, String> {
         let peer_port = port.checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
             format!("port {port} is too high for the default peer port (port + {PEER_PORT_OFFSET}): specify one \
@@ -45,7 +45,7 @@ impl NodeAddress {
     }
 }
 
-/// A host as it stands before a colon.
+/// Formats a host, in brackets if it is an IPv6 address.
 struct Bracketed<'h>(&'h str);
 
 impl fmt::Display for Bracketed<'_> {

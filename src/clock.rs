@@ -8,9 +8,9 @@ pub fn now_ms() -> u64 {
     now_us() / 1000
 }
 
-/// A moment as people write it, of milliseconds since the Unix epoch: `2026-12-24 14:03:11 UTC`.
+/// Formats Unix milliseconds as `2026-12-24 14:03:11 UTC`.
 pub fn format_utc(ms: u64) -> String {
-    // SAFETY: gmtime_r(3) reads the number and fills the plain structure; zeros are a value of it.
+    // SAFETY: gmtime_r(3) reads the time and fills a plain struct, for which all zeroes are valid.
     let time = unsafe {
         let mut time: libc::tm = std::mem::zeroed();
         libc::gmtime_r(&((ms / 1000) as libc::time_t), &mut time);
@@ -22,7 +22,7 @@ pub fn format_utc(ms: u64) -> String {
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// A follower's clock skew, for people. `skew_ms` is positive if it is ahead.
+/// Describes a follower's clock skew. `skew_ms` is positive if its clock is ahead.
 pub fn describe_skew(skew_ms: i64) -> String {
     let side = if skew_ms > 0 { "ahead of" } else { "behind" };
     let seconds = skew_ms.unsigned_abs() as f64 / 1000.0;
@@ -31,8 +31,8 @@ pub fn describe_skew(skew_ms: i64) -> String {
     )
 }
 
-/// Milliseconds on a clock that is never set: for how long something takes, or has waited. Begins
-/// anywhere, so it means nothing to another machine.
+/// Milliseconds on the monotonic clock, for measuring durations. Its origin is arbitrary, so it is meaningless on
+/// another machine.
 pub fn monotonic_ms() -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,
@@ -43,8 +43,7 @@ pub fn monotonic_ms() -> u64 {
     time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
-/// What something usually takes, now that it took `sample`: a moving average over some eight times.
-/// `average` is zero where it is the first.
+/// Adds `sample` to an exponential moving average with weight 1/8. `average` is zero before the first sample.
 pub fn moving_average(average: Duration, sample: Duration) -> Duration {
     match average.is_zero() {
         true => sample,

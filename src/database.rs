@@ -1,9 +1,7 @@
-//! How this house opens databases of the storage engine (fjall): made in one step, and damage told
-//! as an error.
+//! Opens fjall databases: creation is atomic, and corruption is returned as an error.
 //!
-//! fjall 3.1.13 makes its files one by one, its version marker in between: killed there, it takes
-//! its own directory for another release's. And it checks some lengths of what it reads by
-//! assertion. Neither may reach a user.
+//! fjall 3.1.13 creates its files one by one, including the version marker. After a kill in between, it mistakes the
+//! directory for another release's. It also panics on some corrupt lengths. This module hides both from users.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -19,13 +17,13 @@ use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
 use crate::disk;
 use crate::error::{Fatal, system_error};
 
-/// Opens the database in `path`, made when it is not there. Blocks.
+/// Opens or creates the database in `path`. Blocks.
 ///
-/// A kill while it is made leaves no database: it is made under another name beside `path`, which
-/// the next call clears away. An existing one is read from the disk, not from the page cache.
+/// A new database is built in a temporary sibling directory and then renamed; after a kill, the next call deletes the
+/// leftover. An existing database is read from the disk, not from the page cache.
 ///
 /// # Errors
-/// `Fatal::Setup` where another process or another release has it, `Fatal::Corrupt` for damage.
+/// `Fatal::Setup` if it is locked or was written by another release, `Fatal::Corrupt` if it is corrupt.
 pub fn open(
     path: &Path,
     configure: impl Fn(DatabaseBuilder<Database>) -> DatabaseBuilder<Database>,
@@ -58,14 +56,14 @@ pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
     database.persist(PersistMode::SyncAll)?;
     keyspace.rotate_memtable()?;
     while keyspace.sealed_memtable_count() > 0 {
-        // Fails when a flush has failed, which would never come to an end.
+        // Detects a failed flush, which would otherwise make this loop endless.
         database.persist(PersistMode::Buffer)?;
         std::thread::sleep(Duration::from_millis(2));
     }
     Ok(())
 }
 
-/// The operating system's error behind `error` if there is one, so that a shortage can be recognized.
+/// Returns the underlying OS error, if any, so that a shortage can be recognized.
 pub fn io_error(error: fjall::Error) -> io::Error {
     system_error(&error).unwrap_or_else(|| io::Error::other(error))
 }
@@ -78,11 +76,10 @@ pub fn reopen_error(error: Fatal) -> io::Error {
     }
 }
 
-/// Runs what reads a database; a panic of the engine over what it read is told as damage at
-/// `path`, and nowhere else.
+/// Runs `work`, which reads the database at `path`, and reports a storage engine panic as corruption.
 ///
 /// # Errors
-/// What `work` answers, and `Fatal::Corrupt` where it panics.
+/// The error of `work`, or `Fatal::Corrupt` if it panics.
 pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
     let guarded = Guarded {
         path: path.to_owned(),
@@ -103,7 +100,7 @@ pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Resul
     }
 }
 
-/// What an error of the engine means for the node.
+/// Converts a storage engine error to a [`Fatal`].
 pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
     match error {
         fjall::Error::Io(error) => Fatal::io("using the database in", path, error),
@@ -125,7 +122,7 @@ pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
 }
 
 thread_local! {
-    /// What a thread that is guarded reads, and what its panic said.
+    /// The database path and panic message of this thread's current [`guarded`] call.
     static GUARDED: RefCell<Option<Guarded>> = const { RefCell::new(None) };
 }
 
@@ -143,15 +140,14 @@ impl Guarded {
     }
 }
 
-/// What a panic said.
 fn panic_message(payload: &dyn Any) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     let owned = payload.downcast_ref::<String>().map(String::as_str);
     text.or(owned).unwrap_or("the storage engine panicked")
 }
 
-/// Has this process keep the panics of [`guarded`] threads for their [`Fatal`], place included; all
-/// others are told as before. The hook is the whole process's: a program's to set, not a library's.
+/// Installs a panic hook that records panics inside [`guarded`], with their location, instead of printing them. Other
+/// panics go to the previous hook. The hook is process-wide, so only a binary should install it.
 pub fn quiet_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -170,10 +166,10 @@ pub fn quiet_panics() {
 
 fn record_panic(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
     if !guarded.message.is_empty() {
-        // fjall 3.1.13 unwraps a lock that its first panic poisoned, while it unwinds: Rust is
-        // about to abort. The user is told what was damaged instead.
+        // While unwinding, fjall 3.1.13 unwraps a lock that its first panic poisoned, so Rust is about to abort. Report
+        // the corruption and exit instead.
         eprintln!("quorate: {}", guarded.fatal());
-        // SAFETY: ends the process; nothing of it runs on.
+        // SAFETY: `_exit` terminates the process without running any more of its code.
         unsafe { libc::_exit(1) };
     }
     let message = panic_message(panic.payload());
@@ -183,7 +179,7 @@ fn record_panic(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
     };
 }
 
-/// Whether no database was ever completed at `path`: an empty directory may have been made for it.
+/// Whether `path` is missing or an empty directory.
 fn is_missing(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().transpose()?.is_none()),
@@ -192,7 +188,7 @@ fn is_missing(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Where a database is made before it gets its name.
+/// The directory in which a new database is built.
 fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
@@ -218,11 +214,11 @@ fn sync_all(directory: &Path) -> io::Result<()> {
     fs::File::open(directory)?.sync_all()
 }
 
-/// Gives a complete database its name.
+/// Durably renames a complete database to its final path.
 fn publish(temp: &Path, path: &Path) -> io::Result<()> {
-    // What fjall leaves to the page cache at its end.
+    // fjall does not sync everything when it closes.
     sync_all(temp)?;
-    // Over an empty directory, or none.
+    // The target is missing or an empty directory.
     fs::rename(temp, path)?;
     let parent = path
         .parent()

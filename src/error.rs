@@ -1,8 +1,8 @@
-//! The three kinds of failure that are not a command's own reply: unavailable (safe to retry),
-//! uncertain (may or may not have happened), fatal (the node stops acknowledging).
+//! The three kinds of failure other than command errors: unavailable (safe to retry), uncertain (may or may not have
+//! been applied) and fatal (the node stops acknowledging).
 //!
-//! A command's own error (`WRONGTYPE ..`) is none of these: it is the deterministic, applied
-//! result and travels as a reply.
+//! A command error (`WRONGTYPE ..`) is none of these: it is the deterministic result of applying the command, and is
+//! returned as a reply.
 
 use std::fmt;
 use std::io;
@@ -16,39 +16,37 @@ pub const WITHHELD_VOTE: &str = "a machine crash may have lost writes acknowledg
 /// Why a proposal or a read could not be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unavailable {
-    /// This node does not lead and knows no leader, or leads and reaches no quorum. Nothing was
-    /// done.
+    /// This node knows no leader, or is the leader but reaches no quorum. Nothing was done.
     NoLeader,
     /// As [`Unavailable::NoLeader`], for the reason [`WITHHELD_VOTE`].
     VotesWithheld,
-    /// Another node leads: ask that one. Nothing was done.
+    /// Another node is the leader: retry there. Nothing was done.
     NotLeader {
         /// The leader's node id.
         leader: u64,
-        /// Where clients and peers reach it, as the membership has it.
+        /// The leader's address in the membership.
         address: String,
     },
     /// Too much is in flight; nothing was done.
     Busy(&'static str),
-    /// Every voter was to have the write on its disk, and one cannot be reached. Nothing was done.
+    /// Durability `all` was requested, but a voter is unreachable. Nothing was done.
     NoReplicas,
     /// The node is stopping; nothing was done.
     Stopping,
-    /// The entry may or may not come to be committed: the one outcome that must not be retried
-    /// blindly.
+    /// The entry may or may not be committed eventually. This is the only outcome that must not be retried blindly.
     Uncertain,
-    /// The log can no longer be written (text says why). Nothing is acknowledged from here on.
+    /// The log can no longer be written, for the given reason. Nothing more is acknowledged.
     Poisoned(String),
-    /// The disk is full, and the log waits for room (text says what the disk says). Nothing was done.
+    /// The disk is full, and the log is waiting for free space. Holds the I/O error. Nothing was done.
     DiskFull(String),
-    /// The node has not caught up with what was written while it was away. Nothing was done.
+    /// The node is still catching up with the writes that it missed. Nothing was done.
     Loading,
     /// The node is a witness. Nothing was done.
     Witness,
 }
 
 impl Unavailable {
-    /// Whether nothing was done, for certain, and another node or a later time may take it.
+    /// Whether the request certainly had no effect, so that it can be retried later or on another node.
     pub fn is_refusal(&self) -> bool {
         !matches!(self, Unavailable::Uncertain | Unavailable::Poisoned(_))
     }
@@ -91,7 +89,7 @@ impl fmt::Display for Unavailable {
     }
 }
 
-/// An error that keeps a node from starting or makes it stop. Its text says what to do.
+/// An error that prevents a node from starting or stops it. Its message says how to fix it.
 #[derive(Debug)]
 pub enum Fatal {
     /// An operating system call on `path` failed while `doing`.
@@ -100,8 +98,7 @@ pub enum Fatal {
         path: PathBuf,
         source: io::Error,
     },
-    /// What lies on disk contradicts its checksums or its order. `what` names the file, the
-    /// record and the byte offset.
+    /// Data on disk fails its checksum or is out of order. `what` names the file, the record and the byte offset.
     Corrupt { what: String },
     /// A setting or the environment makes a start impossible; the text says what to change.
     Setup(String),
@@ -124,7 +121,7 @@ impl fmt::Display for Fatal {
     }
 }
 
-/// The operating system's own error behind `error`, where there is one.
+/// Finds the OS error in the source chain of `error`, if any.
 pub fn system_error(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
     let mut cause = Some(error);
     while let Some(one) = cause {
@@ -139,8 +136,7 @@ pub fn system_error(error: &(dyn std::error::Error + 'static)) -> Option<io::Err
     None
 }
 
-/// What to do about an error of the operating system, behind its text; empty where that is all
-/// there is to say.
+/// A hint to append to an OS error's message; empty if there is none.
 pub fn advice(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE) => ": too few file descriptors, raise ulimit -n",
@@ -155,7 +151,7 @@ pub fn advice(error: &io::Error) -> &'static str {
 impl std::error::Error for Fatal {}
 
 impl Fatal {
-    /// Wraps an I/O error with what was being done to which file.
+    /// Wraps an I/O error with the operation and the path.
     pub fn io(doing: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Fatal::Io {
             doing,

@@ -20,7 +20,7 @@ pub fn field(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_control(c) || c.is_whitespace())
 }
 
-/// `text` with the characters escaped that are `special`.
+/// Escapes the characters of `text` for which `special` is true.
 pub fn escaped(text: &str, special: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&special) {
         return Cow::Borrowed(text);

@@ -1,28 +1,27 @@
 //! Redis' glob patterns (`KEYS`, `SCAN MATCH`, `CONFIG GET`): `*`, `?`, `[abc]`, `[^a-z]`, `\x`.
 //!
-//! A pattern is prepared once and then compared with many texts. Both are bounded: a pattern by its
-//! length, a comparison by the bytes that it looks at again. Redis 7.2 bounds how many `*` it follows
-//! and then says that the text does not match. Here the command fails instead: a key that is missing
-//! from a reply looks like one that is not there.
+//! A pattern is compiled once and then matched against many texts. Its length and the amount of backtracking are both
+//! limited. At its own limit on `*`, Redis 7.2 reports no match. Here the command fails instead, because a key that is
+//! missing from a reply looks as if it did not exist.
 
-/// Longest pattern. Prepared, it takes 8 to 40 times as much memory.
+/// Maximum pattern length. The compiled form takes 8 to 40 times as much memory.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that a comparison looks at again, for each byte of the text. What stands between two `*`
-/// must have more elements than this for a text to reach it, and the text must repeat itself.
+/// Maximum number of rescanned bytes per byte of text. Reaching it takes a repetitive text, and more than this many
+/// elements between two `*`.
 const BACKTRACK_FACTOR_MAX: usize = 64;
 
-/// Why a pattern cannot be compared: an error's text, code word included.
+/// A pattern exceeds a limit. Holds the error reply, including its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PatternError(pub &'static str);
 
-/// A pattern made ready to be compared with many texts.
+/// A compiled glob pattern.
 #[derive(Debug, Clone)]
 pub struct Pattern {
     elements: Vec<Element>,
-    /// The sets of bytes that classes stand for, a bit for each byte.
+    /// One 256-bit byte set per character class.
     classes: Vec<[u64; 4]>,
-    /// ASCII case is ignored: everything here is in lower case.
+    /// Ignore ASCII case. Elements and classes are then stored in lower case.
     fold_case: bool,
 }
 
@@ -33,15 +32,15 @@ enum Element {
     /// `?`
     One,
     Byte(u8),
-    /// A class by its place.
+    /// An index into `classes`.
     Class(u32),
 }
 
 impl Pattern {
-    /// Prepares a pattern; `fold_case` ignores ASCII case. O(bytes).
+    /// Compiles a pattern; `fold_case` ignores ASCII case. O(bytes).
     ///
     /// # Errors
-    /// [`PatternError`] where it is longer than 1 MiB.
+    /// [`PatternError`] if the pattern is longer than 1 MiB.
     pub fn new(pattern: &[u8], fold_case: bool) -> Result<Pattern, PatternError> {
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(PatternError("ERR the pattern is longer than 1 MiB"));
@@ -64,7 +63,7 @@ impl Pattern {
                 (b'\\', [escaped, after @ ..]) => (Element::Byte(compiled.fold(*escaped)), after),
                 (literal, _) => (Element::Byte(compiled.fold(*literal)), after),
             };
-            // Several stars in a row are one.
+            // Collapse consecutive stars.
             if element != Element::Any || compiled.elements.last() != Some(&Element::Any) {
                 compiled.elements.push(element);
             }
@@ -73,7 +72,7 @@ impl Pattern {
         Ok(compiled)
     }
 
-    /// The bytes that every text begins with which matches.
+    /// The literal prefix of every matching text.
     pub fn prefix(&self) -> Vec<u8> {
         let literal = self.elements.iter().map_while(|element| match element {
             Element::Byte(byte) => Some(*byte),
@@ -91,8 +90,8 @@ impl Pattern {
         }
     }
 
-    /// The set of a class, `rest` standing behind its `[`, and what stands behind its `]`. An unclosed
-    /// class ends with the pattern, as Redis has it.
+    /// Parses a class from the bytes after its `[`. Returns the byte set and the bytes after its `]`. As in Redis, an
+    /// unclosed class extends to the end of the pattern.
     fn class<'p>(&self, mut rest: &'p [u8]) -> ([u64; 4], &'p [u8]) {
         let mut set = [0; 4];
         let mut add = |low: u8, high: u8| {
@@ -140,16 +139,16 @@ impl Pattern {
 
     /// Whether `text` matches, byte by byte.
     ///
-    /// O(text), and 64 times as much at worst, without recursion: on a mismatch only the last `*` is
-    /// tried again, which is enough because an earlier one could only repeat what the later one
-    /// tries.
+    /// O(text), with a factor of 64 at worst, and without recursion. A mismatch backtracks only to the last `*`,
+    /// because an earlier one could only repeat the same attempts.
     ///
     /// # Errors
-    /// [`PatternError`] where that does not do. No text of up to 128 bytes comes to it, and no pattern with
-    /// at most 64 bytes and classes between two `*`.
+    /// [`PatternError`] if the backtracking limit is exceeded. That cannot happen with a text of up to 128 bytes, or
+    /// with at most 64 elements between two `*`.
     pub fn matches(&self, text: &[u8]) -> Result<bool, PatternError> {
         let (mut at, mut index) = (0, 0);
-        // Where to go on after the last star: the pattern behind it, the text it would swallow next.
+        // The backtracking point: the element after the last star, and the text offset that the star would consume
+        // next.
         let mut retry: Option<(usize, usize)> = None;
         let mut rescanned = 0;
         loop {
@@ -168,7 +167,7 @@ impl Pattern {
                     index += 1;
                     continue;
                 }
-                // Whatever a star would swallow besides, the rest of the text is too short.
+                // The text is too short, and letting a star consume more cannot help.
                 (_, None) => return Ok(false),
                 _ => {}
             }
@@ -186,7 +185,7 @@ impl Pattern {
         }
     }
 
-    /// As [`Pattern::matches`], for names of this program's own, which are too short to take long.
+    /// Like [`Pattern::matches`], for built-in names, which are too short to reach the limit.
     pub fn matches_name(&self, name: &str) -> bool {
         self.matches(name.as_bytes()) == Ok(true)
     }
@@ -264,7 +263,7 @@ mod tests {
         assert!(!matches(&repeated(63), &text, false));
         let long = Pattern::new(&repeated(1000), false).unwrap();
         assert!(long.matches(&text).is_err());
-        // Not where the text is short or does not repeat itself.
+        // A short or non-repetitive text stays within the limit.
         assert_eq!(long.matches(&text[..128]), Ok(false));
         assert_eq!(long.matches(&b"abc".repeat(10_000)), Ok(false));
         assert!(Pattern::new(&vec![b'a'; PATTERN_BYTES_MAX + 1], false).is_err());

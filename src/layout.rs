@@ -1,20 +1,20 @@
-//! Which core does what.
+//! The assignment of Raft and the shards to cores.
 //!
-//! With one or two cores the Raft tasks share core 0 with a shard; from three cores on they have it for
-//! themselves. `src/assembly/placement.rs` decides it, and no other code asks how many cores there are.
+//! With one or two cores, the Raft tasks share core 0 with a shard. With three or more, core 0 is dedicated to them.
+//! `src/assembly/placement.rs` decides this, and no other code depends on the core count.
 
-/// Which core does what.
+/// The assignment of Raft and the shards to cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     pub cores: usize,
     pub shards: usize,
-    /// Core of the Raft tasks; shard cores are those after it when it is dedicated.
+    /// The core of the Raft tasks. If it is dedicated, the shards use the cores after it.
     pub raft_core: usize,
     pub dedicated: bool,
 }
 
 impl Layout {
-    /// The layout of `cores` cores: from three on, and when asked, the first one is Raft's own.
+    /// The layout of `cores` cores. Core 0 is reserved for Raft if `dedicated` is set and there is another core.
     pub fn new(cores: usize, dedicated: bool) -> Self {
         let dedicated = dedicated && cores > 1;
         Layout {

@@ -1,11 +1,10 @@
-//! quorate: a Redis-protocol server in which an acknowledged write is on a quorum's disks and a
-//! read is never stale unless asked.
+//! quorate: a Redis-protocol server on Raft. By default, an acknowledged write is on a quorum's disks and a read is
+//! never stale.
 //!
 //! # Embedding
-//! [`Node`] runs the engine inside an application: alone or as a member of a cluster whose other
-//! members are applications like it, or servers. Commands go in by [`Node::execute`] and
-//! [`Session::execute`], from any thread and any executor. They return a [`Call`], which is a future;
-//! [`Call::wait`] blocks for it. With [`Builder::port`] the node takes Redis clients besides.
+//! [`Node`] runs the engine inside an application, standalone or in a cluster with other embedded nodes and servers.
+//! [`Node::execute`] and [`Session::execute`] send commands from any thread or executor. They return a [`Call`]: await
+//! it, or block with [`Call::wait`]. With [`Builder::port`], the node also serves Redis clients.
 //!
 //! ## One node
 //! ```
@@ -19,16 +18,16 @@
 //! # Ok(())
 //! # }
 //! ```
-//! What was written is there again when a node starts on the same directory.
+//! The data persists: a node that starts on the same directory recovers it.
 //!
 //! ## Three nodes
-//! Each starts with the same list. Reads and writes work through every one.
+//! Each node starts with the same peer list. Any node accepts reads and writes.
 //!
 //! ```
 //! use quorate::{Consistency, Durability, Node};
 //!
 //! # fn free() -> Vec<String> {
-//! #     // Below the ports of outgoing connections: none of those takes one before its node does.
+//! #     // Below the ephemeral range, so that no outgoing connection takes a port first.
 //! #     let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
 //! #     let from = 30_000 + std::process::id() as u16 % 250 * 10;
 //! #     let free: Vec<_> = (from..).filter(is_free).take(6).collect();
@@ -52,13 +51,13 @@
 //!     node.ready().wait()?;
 //! }
 //!
-//! // Written through one, on the disks of a quorum; seen through another, never stale.
+//! // A durable write through one node is visible to a linearizable read through another.
 //! nodes[0].execute(["SET", "greeting", "hello"]).wait()?;
 //! let reply = nodes[1].execute(["GET", "greeting"]).at(Consistency::Linearizable).wait()?;
 //! assert_eq!(reply.as_str(), Some("hello"));
 //!
-//! // One stops, be it the leader: the others go on. A write that may be done twice is tried until
-//! // it is certain to have been done.
+//! // The cluster survives the loss of any one node, even the leader. An idempotent write can be
+//! // retried until it succeeds.
 //! nodes[0].stop().wait()?;
 //! let write = || nodes[1].execute(["SET", "greeting", "still here"]).with(Durability::High);
 //! while let Err(error) = write().wait() {
@@ -73,8 +72,8 @@
 //! ```
 //!
 //! ## Levels
-//! A read says how fresh it must be ([`Consistency`]), and a write how safe ([`Durability`]): for a node, a session,
-//! or a call. Unless told otherwise, a read is never stale, and a write is on a quorum's disks.
+//! Reads have a [`Consistency`] level and writes a [`Durability`] level, set per node, session or call. By default, a
+//! read is never stale, and a write is on a quorum's disks.
 //!
 //! ```
 //! use quorate::{Consistency, Durability, Node};
@@ -83,12 +82,12 @@
 //! # let folder = tempfile::tempdir()?;
 //! # let folder = folder.path();
 //! let node = Node::builder().dir(folder).consistency(Consistency::Leader).start()?;
-//! // A count of visits may lose some with the machines; nobody waits for a disk.
+//! // No fsync: recent increments may be lost if the machines crash.
 //! let visits = node.session().with(Durability::Low);
 //! visits.execute(["INCR", "visits"]).wait()?;
-//! // What this node knows, at once, whatever the others do.
+//! // A local read that does not contact other nodes.
 //! let seen = node.execute(["GET", "visits"]).at(Consistency::Stale).wait()?;
-//! // An order is on the disk of every voter before anybody hears of it.
+//! // Acknowledged only once it is on every voter's disk.
 //! node.execute(["RPUSH", "orders", "7"]).with(Durability::All).wait()?;
 //! # assert_eq!(seen.as_str(), Some("1"));
 //! # node.stop().wait()?;
@@ -97,18 +96,18 @@
 //! ```
 //!
 //! ## Errors
-//! [`Error`] says what has become of a call, which is what decides whether to make it again.
+//! [`Error`] reports whether a call was executed, which determines whether a retry is safe.
 //!
 //! ```
 //! use quorate::{Error, Node, Reply};
 //!
-//! /// Adds one, and never two.
+//! /// Increments `key` at most once.
 //! fn count(node: &Node, key: &str) -> Result<Reply, Error> {
 //!     loop {
 //!         match node.execute(["INCR", key]).wait() {
-//!             // Nothing was done: no leader just now, say.
+//!             // Not executed, for example during an election: retry.
 //!             Err(Error::Unavailable(_)) => continue,
-//!             // The command's own error, a node that has stopped, or `Uncertain`: it may have been done.
+//!             // Do not retry a command error, a stopped node, or `Uncertain`, which may have been applied.
 //!             result => return result,
 //!         }
 //!     }
@@ -127,12 +126,12 @@
 //! ```
 //!
 //! ## More than commands
-//! Each of these begins with an example:
-//! 1. [`Command`]: your own commands, one step on every node.
-//! 2. [`State`]: your own types for them to work on.
-//! 3. [`Map`]: a map of your own types that all nodes have in common.
-//! 4. [`Changes`]: what happens to which key, to go on from after a restart.
-//! 5. [`Watch`]: who leads, who is a member, who connects, and a tick on the leader.
+//! The documentation of each type has an example:
+//! 1. [`Command`]: custom commands, applied atomically on every node.
+//! 2. [`State`]: custom value types for those commands.
+//! 3. [`Map`]: a typed, replicated map.
+//! 4. [`Changes`]: a feed of key changes that can be resumed after a restart.
+//! 5. [`Watch`]: leadership, membership and connection events, and a timer that fires on the leader.
 //!
 //! With the feature `redis`, a [`Session`] is a connection of the `redis` crate, with its typed commands, pipelines
 //! and scripts.

@@ -1,4 +1,4 @@
-//! The server: a process that is there for its node alone.
+//! The server binary: runs one node, or a command-line tool.
 
 mod mimalloc;
 
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     match run(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody may see standard error.
+            // Standard error may be discarded, so log the error too.
             if has_log_file {
                 tracing::error!("{error}");
             }
@@ -63,7 +63,7 @@ fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
     });
     match recovered {
         Ok(text) => {
-            // A closed pipe does not undo it.
+            // Recovery has succeeded even if stdout is closed.
             let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
         }
@@ -85,7 +85,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     let (layout, cpus) = embed::placement::of_server(&config);
     // Each core opens its listeners; this thread writes the pid file.
     let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
-    // Signals are taken by a thread of their own; every other inherits the mask.
+    // A dedicated thread handles signals. All other threads inherit the blocked mask.
     let signals = block_signals();
     announce(&config, layout, &cpus, &listening);
     if let Some(http) = &http {
@@ -106,7 +106,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     service.step();
     let signalled = move || {
         while wait_for_signal(&signals) == libc::SIGHUP {
-            // Without TLS there is nothing to be read again, and as in Redis nothing happens.
+            // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
             handshakes.iter().for_each(Handshakes::reload);
         }
         tracing::info!("received a signal: shutting down");
@@ -122,7 +122,7 @@ fn run(config: Config) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// What a newcomer wants to know, once.
+/// Logs the startup summary.
 fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
     tracing::info!("quorate {VERSION} on {listening}");
     let raft = if layout.dedicated {
@@ -150,7 +150,7 @@ fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listeni
     }
 }
 
-/// Keeps SIGTERM, SIGINT and SIGHUP for [`wait_for_signal`].
+/// Blocks SIGTERM, SIGINT and SIGHUP, so that only [`wait_for_signal`] receives them.
 fn block_signals() -> libc::sigset_t {
     // SAFETY: the set is made by sigemptyset before it is used; only this thread's mask changes.
     unsafe {
@@ -164,7 +164,7 @@ fn block_signals() -> libc::sigset_t {
     }
 }
 
-/// Answers the signal that came.
+/// Blocks until a signal arrives, and returns its number.
 fn wait_for_signal(set: &libc::sigset_t) -> i32 {
     let mut signal = 0;
     // SAFETY: the set was made by `block_signals`; the signal's number is written to a local.

@@ -6,7 +6,7 @@ use std::ptr::null_mut;
 
 use quorate::rt::AllocatorHooks;
 
-/// Percent of a page up to which it counts as sparse.
+/// A page is sparse if its utilization is below this.
 const SPARSE_PERCENT: usize = 80;
 
 #[link(name = "quorate_mimalloc", kind = "static")]
@@ -16,11 +16,11 @@ unsafe extern "C" {
     fn mi_realloc_aligned(block: *mut u8, size: usize, alignment: usize) -> *mut u8;
     fn mi_free(block: *mut u8);
 
-    /// Gives back what the calling thread keeps, to the system where it is forced.
+    /// Releases the calling thread's cached memory; with `force`, returns it to the OS.
     safe fn mi_collect(force: bool);
 
-    /// Whether less than `percent` of the page that `block` lies in is used, where it is the calling thread's
-    /// (`heap`: null for any).
+    /// Whether the page of `block` belongs to the calling thread and is less than `percent` used. A null `heap` matches
+    /// any heap.
     fn mi_unsafe_heap_page_is_under_utilized(
         heap: *mut c_void,
         block: *const u8,
@@ -30,8 +30,8 @@ unsafe extern "C" {
 
 pub const HOOKS: AllocatorHooks = AllocatorHooks {
     collect: |is_forced| mi_collect(is_forced),
-    // SAFETY: it reads what mimalloc knows of the page. Another thread that frees there meanwhile makes
-    // the answer a little wrong.
+    // SAFETY: the call only reads mimalloc's page metadata. A concurrent free merely makes the result slightly
+    // inaccurate.
     is_sparse: |block| unsafe {
         mi_unsafe_heap_page_is_under_utilized(null_mut(), block, SPARSE_PERCENT)
     },
@@ -39,7 +39,7 @@ pub const HOOKS: AllocatorHooks = AllocatorHooks {
 
 pub struct MiMalloc;
 
-// SAFETY: mimalloc's functions have the contracts of these, and do not unwind.
+// SAFETY: mimalloc's functions meet the contract of `GlobalAlloc`, and do not unwind.
 unsafe impl GlobalAlloc for MiMalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -53,13 +53,13 @@ unsafe impl GlobalAlloc for MiMalloc {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees that `block` is a live allocation of this allocator.
         unsafe { mi_free(block) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees that `block` is a live allocation of this allocator.
         unsafe { mi_realloc_aligned(block, bytes, layout.align()) }
     }
 }
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn sizes_are_counted_as_the_allocator_rounds_them() {
-        // SAFETY: it takes no memory.
+        // SAFETY: `sysconf` takes no pointers.
         let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
         let large = (20..29).flat_map(|bits| [(1 << bits) - 1, 1 << bits, (1 << bits) + 1]);
         for bytes in (1..600_000).chain(large) {

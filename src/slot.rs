@@ -11,7 +11,7 @@ pub const SLOTS: usize = 16384;
 
 /// The slot of a key, `0..16384`. O(length of the key or of its tag).
 ///
-/// The tag is what stands between the first `{` and the next `}` when that is not empty.
+/// The tag is the text between the first `{` and the next `}`, unless that is empty.
 pub fn slot_of(key: &[u8]) -> u16 {
     let tag = memchr::memchr(b'{', key)
         .and_then(|open| {
@@ -94,11 +94,11 @@ impl fmt::Display for SlotRange {
 /// Which group can run a command in a partitioned cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Placement {
-    /// It names no key: the group that gets it.
+    /// No keys: the group that receives the command.
     #[default]
     Anywhere,
     Slot(u16),
-    /// It changes what all groups share: the first group.
+    /// The command changes state that all groups share: the first group.
     Shared,
     /// None: its keys lie in several slots.
     CrossSlot,
@@ -107,7 +107,7 @@ pub enum Placement {
 }
 
 impl Placement {
-    /// That of two commands in one transaction.
+    /// The combined placement of two commands in one transaction.
     #[inline]
     pub fn and(self, other: Placement) -> Placement {
         match (self, other) {

@@ -1,7 +1,7 @@
 //! Blocking primitives: locks that ignore poisoning, and waiting for a future on a thread.
 //!
-//! Whoever holds one of these locks leaves its data consistent after each statement. So a panic on one thread, such
-//! as in an application's callback, need not spread to the others.
+//! Holders of these locks keep the data consistent after each statement. So a panic on one thread, such as in an
+//! application's callback, need not spread to the others.
 
 use std::pin::pin;
 use std::sync::{self, Arc, MutexGuard, PoisonError};
@@ -28,7 +28,7 @@ pub fn unpoisoned<T>(result: sync::LockResult<T>) -> T {
     result.unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Wakes a thread that waits.
+/// Unparks the thread that waits in `block_on`.
 struct ThreadWaker(Thread);
 
 impl Wake for ThreadWaker {

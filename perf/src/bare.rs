@@ -1,13 +1,12 @@
-//! A server that does nothing but receive and answer: what a load that is itself the limit, such as
-//! `redis-benchmark` at P=1, shows of any server at all.
+//! A minimal server that only receives and replies. It gives the upper bound for any server when the client is the
+//! bottleneck, as `redis-benchmark` is at P=1.
 //!
-//! One thread on epoll, as redis-server has: it receives, counts the requests, sends their replies.
-//! Nothing is looked up and nothing is kept: `GET` is answered with the same value always, what
-//! `redis-benchmark` asks of the configuration with a setting, the rest with `+OK`. Beside it
-//! `ceiling` never sleeps, and serves the closed loop alone.
+//! Like redis-server, it has one thread on epoll. It stores nothing: `GET` always returns the same value, `CONFIG` a
+//! fixed setting for `redis-benchmark`, `PING` `+PONG`, and everything else `+OK`. By contrast, `ceiling` never sleeps,
+//! and serves only this tool's loads.
 //!
-//! With followers it answers a `SET` when a majority has it on disk ([`Replicas`]). What comes while
-//! an entry is on its way is the next one.
+//! With followers, it replies to a `SET` once a majority has it on disk ([`Replicas`]). Writes that arrive while an
+//! entry is in flight form the next entry.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,24 +14,24 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use crate::replicas::Replicas;
 
-/// Events taken at once.
+/// The most events per `epoll_wait`.
 const EVENTS: usize = 128;
 
-/// Received at once, at most.
+/// The most bytes per read.
 const RECEIVE_BYTES: usize = 64 * 1024;
 
 const OK: &[u8] = b"+OK\r\n";
 const PONG: &[u8] = b"+PONG\r\n";
 const SETTING: &[u8] = b"*2\r\n$4\r\nsave\r\n$0\r\n\r\n";
 
-/// A connection, what came of a request that is not whole yet, and replies that wait.
+/// A connection, with its incomplete request and pending replies.
 struct Client {
     socket: TcpStream,
     rest: Vec<u8>,
     replies: Vec<u8>,
 }
 
-/// Writes that wait to be in an entry, and who waits for the one on its way.
+/// The writes and clients of the next entry, and the clients that wait for the entry in flight (`sent`).
 #[derive(Default)]
 struct Writes {
     bytes: Vec<u8>,
@@ -43,7 +42,7 @@ struct Writes {
 /// Serves `listener` until the process is ended; values have `value_bytes`.
 ///
 /// # Errors
-/// When the kernel refuses epoll, the listener fails, or a follower is gone.
+/// If epoll or the listener fails, or a follower disconnects.
 pub fn serve(
     listener: &TcpListener,
     value_bytes: usize,
@@ -109,7 +108,7 @@ pub fn serve(
 }
 
 impl Writes {
-    /// Answers those whose entry a majority has, and sends the next one.
+    /// Once a majority has the entry in flight, proposes the next one and replies to the waiting clients.
     fn advance(
         &mut self,
         replicas: &mut Replicas,
@@ -139,7 +138,7 @@ fn watch(epoll: RawFd, descriptor: RawFd) -> io::Result<()> {
         events: libc::EPOLLIN as u32,
         u64: descriptor as u64,
     };
-    // SAFETY: the event is read during the call alone.
+    // SAFETY: the event is read only during the call.
     match unsafe { libc::epoll_ctl(epoll, libc::EPOLL_CTL_ADD, descriptor, &mut event) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -147,7 +146,7 @@ fn watch(epoll: RawFd, descriptor: RawFd) -> io::Result<()> {
 }
 
 impl Client {
-    /// Receives, and has the replies ready. Adds what is to be written to `writes`.
+    /// Reads requests and queues their replies. Appends `SET`s to `writes`.
     fn receive(&mut self, buffer: &mut [u8], value: &[u8], writes: &mut Vec<u8>) -> io::Result<()> {
         let count = self.socket.read(buffer)?;
         if count == 0 {
@@ -183,7 +182,7 @@ impl Client {
     }
 }
 
-/// The command of the first request in `bytes` and the request's length, where it is whole.
+/// The command name and length of the first request in `bytes`, if it is complete.
 fn request(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (arguments, mut at) = number(bytes, 0)?;
     let mut command = &bytes[..0];
@@ -198,7 +197,7 @@ fn request(bytes: &[u8]) -> Option<(&[u8], usize)> {
     Some((command, at))
 }
 
-/// The number of the line that begins at `at` with a type's sign, and where the next line begins.
+/// Parses the RESP length line at `at`. Returns its number and the offset of the next line.
 fn number(bytes: &[u8], at: usize) -> Option<(usize, usize)> {
     let digits = bytes.get(at + 1..)?;
     let end = digits.iter().position(|byte| *byte == b'\r')?;
@@ -214,7 +213,7 @@ mod tests {
     fn requests_are_answered_wherever_they_are_split() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
-        // Ends with the tests.
+        // The thread runs until the test process exits.
         std::thread::spawn(move || serve(&listener, 3, None));
         let mut socket = TcpStream::connect(address).expect("a connection");
         let requests = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nPING\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";

@@ -1,7 +1,7 @@
 //! The ideal server: answers by counting bytes, keeps nothing.
 //!
-//! It knows one request length and one reply. What the closed loop reaches against it is the
-//! ceiling of client, kernel and loopback together; a server cannot be measured above it.
+//! It knows one request length and one reply. The closed loop's rate against it is the limit of client, kernel and
+//! loopback together: no server can be measured above that.
 
 use std::net::TcpListener;
 

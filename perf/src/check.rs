@@ -1,9 +1,8 @@
-//! Are these the replies that were asked for?
+//! Validates replies.
 //!
-//! A load that counts bytes would count errors too. So each connection's first batch is compared
-//! byte by byte where the reply can be known, and every later batch must begin with the right
-//! type byte, amount to exactly its expected size, and end in a line feed. A server that answers
-//! otherwise ends the run with what it said.
+//! Counting bytes alone would count errors as successes. So each connection's first batch is compared byte by byte if
+//! its replies are predictable. Every later batch must start with the right type byte, have exactly the expected size,
+//! and end in a line feed. Any other reply ends the run with an error that quotes it.
 
 use crate::workload::Workload;
 
@@ -20,7 +19,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Requests `from..to` were sent.
+    /// Records that requests `from..to` were sent.
     pub fn start(&mut self, workload: &Workload, from: usize, to: usize) {
         self.from = from;
         self.to = to;
@@ -31,7 +30,7 @@ impl Batch {
     /// Takes a received chunk; true when the batch is complete.
     ///
     /// # Errors
-    /// What came instead of the expected replies.
+    /// The chunk does not match the expected replies.
     pub fn receive(&mut self, workload: &Workload, chunk: &[u8]) -> Result<bool, String> {
         if !self.has_received {
             self.has_received = true;
@@ -64,12 +63,12 @@ impl Batch {
         self.to - self.from
     }
 
-    /// What has come so far, while the first batch is incomplete; empty later.
+    /// The bytes received so far while the first batch is incomplete; empty afterwards.
     pub fn received_of_first(&self) -> &[u8] {
         &self.first
     }
 
-    /// Something was sent and not all of its replies came.
+    /// Whether replies are outstanding.
     pub fn is_pending(&self) -> bool {
         self.outstanding > 0
     }
@@ -94,7 +93,7 @@ impl Batch {
     }
 }
 
-/// "what: the bytes", cut to a line.
+/// An error message that quotes up to 120 bytes of an unexpected reply.
 pub fn unexpected_reply(what: &str, bytes: &[u8]) -> String {
     let excerpt = &bytes[..bytes.len().min(120)];
     format!("the server sent {what}: {}", excerpt.escape_ascii())

@@ -1,9 +1,9 @@
 //! Closed loop: every connection keeps one batch of requests in flight.
 //!
-//! Made to be lighter than any server it measures: requests are encoded beforehand, replies are
-//! counted, one thread. With a core of its own it does not sleep, and `idle_share` says how much of
-//! the window the client had nothing to do; near zero, the client was the limit and the rate says
-//! nothing of the server. Latency is that of a whole batch, from its sending to its last byte.
+//! Designed to be lighter than any server it measures: one thread, pre-encoded requests, and replies that are counted
+//! rather than parsed. With a dedicated core it spins, and `idle_share` is the share of the window in which it had
+//! nothing to do. If that is near zero, the client was the bottleneck and the rate says nothing about the server.
+//! Latency is per batch, from its send to its last reply byte.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::workload::Workload;
 /// bytes than it should (an error instead of a value).
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to load.
+/// The parameters of a run.
 pub struct Plan {
     pub address: SocketAddr,
     pub connections: usize,
@@ -33,13 +33,13 @@ pub struct Plan {
     pub wait: Wait,
 }
 
-/// What the window showed.
+/// The results of the measurement window.
 pub struct Outcome {
     pub replies: u64,
     pub window: Duration,
     /// Share of the window in which the client had nothing to do, 0 to 1; unknown if it slept.
     pub idle_share: Option<f64>,
-    /// Of batches that began and ended in the window, in ns.
+    /// Latency in ns of the batches that started and ended in the window.
     pub latency: Histogram<u64>,
     pub server_cpu_ns: Option<u64>,
     pub client_cpu_ns: u64,
@@ -48,7 +48,7 @@ pub struct Outcome {
 /// Runs warm-up and window.
 ///
 /// # Errors
-/// A wrong reply, a closed or stalled connection, or what the kernel refused.
+/// A wrong reply, a closed or stalled connection, or a failed system call.
 pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     let mut load = Load::start(plan, workload)?;
     load.until(Instant::now() + plan.warm_up)?;
@@ -75,7 +75,7 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     })
 }
 
-/// Sends every request of `workload` once, over one connection each turn as they come free.
+/// Sends every request of `workload` once, each batch on the next free connection.
 ///
 /// # Errors
 /// As [`run`].
@@ -101,14 +101,14 @@ struct Load<'run> {
     cursor: usize,
     /// Requests sent, over all rounds of the workload.
     sent: usize,
-    /// Stop after one round, batch sizes notwithstanding.
+    /// Stop after one pass over the workload.
     once: bool,
-    /// Take what comes, send nothing more.
+    /// Receive outstanding replies, but send nothing more.
     draining: bool,
     replies: u64,
     idle: Duration,
     idle_since: Option<Instant>,
-    /// Batches sent since then are the window's; none outside it.
+    /// Only batches sent after this time are timed. `None` outside the window.
     window_start: Option<Instant>,
     latency: Histogram<u64>,
     last_event: Instant,

@@ -1,4 +1,4 @@
-//! The commands that a load is made of: their requests, and the replies these must get.
+//! The commands of a load: their requests and expected replies.
 
 use crate::random::Random;
 
@@ -12,11 +12,11 @@ const COLLECTIONS: u64 = 1000;
 pub enum Command {
     Get,
     Set,
-    /// `GET` with this many percent, `SET` for the rest.
+    /// `get_percent` percent `GET`s, and `SET`s for the rest.
     Mixed {
         get_percent: u8,
     },
-    /// So many `SET`s, then one [`Command::Wait`]: a batch whose last reply promises the replica.
+    /// `sets` `SET`s, then one [`Command::Wait`], whose reply confirms that the batch is replicated.
     SetWait {
         sets: usize,
     },
@@ -80,13 +80,13 @@ impl Command {
         )
     }
 
-    /// Requests of a batch in which `pipeline` operations count.
+    /// The number of requests in a batch of `pipeline` counted operations.
     pub fn batch_requests(self, pipeline: usize) -> usize {
         pipeline + usize::from(matches!(self, Self::SetWait { .. }))
     }
 
-    /// One request over keys from `next_key`. A `Mixed` or `SetWait` load decides beforehand which
-    /// it wants.
+    /// Builds one request with keys from `next_key`. For `Mixed` and `SetWait`, the caller first picks the concrete
+    /// command.
     pub fn request(self, value_bytes: usize, mut next_key: impl FnMut() -> u64) -> Request {
         let key = next_key();
         let value = || value_of(key, value_bytes);
@@ -146,7 +146,7 @@ pub enum Counting {
     Lines,
 }
 
-/// One request and its reply; where the reply cannot be known, one of the same type.
+/// One request and its reply. If the reply is unpredictable, `reply` is a placeholder of the same type.
 pub struct Request {
     arguments: Vec<Vec<u8>>,
     pub reply: Vec<u8>,
@@ -176,7 +176,7 @@ fn bulk(value: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }
 
-/// The name of `key` among those of one type, as redis-benchmark writes it.
+/// The name of key number `key`, in redis-benchmark's format.
 pub fn text_key(prefix: &str, key: u64) -> Vec<u8> {
     format!("{prefix}:{key:012}").into_bytes()
 }

@@ -1,4 +1,4 @@
-//! Histograms of latency: nanoseconds, three digits, up to a minute.
+//! Latency histograms in nanoseconds, with three significant digits, up to one minute.
 
 use hdrhistogram::Histogram;
 

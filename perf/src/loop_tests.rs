@@ -48,11 +48,11 @@ fn the_closed_loop_counts_and_times_batches() {
         assert_eq!(outcome.replies % 4, 0);
         let batches = outcome.replies / 4;
         assert!(batches > 0 && outcome.latency.len() <= batches);
-        // What was sent before the window is counted, but not timed.
+        // Batches sent before the window are counted, but not timed.
         assert!(outcome.latency.len() + CONNECTIONS as u64 >= batches);
         assert!(outcome.window >= WINDOW);
         let window_ns = outcome.window.as_nanos() as u64;
-        // As coarse as the histogram is.
+        // Allows for the histogram's resolution.
         assert!(outcome.latency.max() <= outcome.latency.highest_equivalent(window_ns));
         assert_eq!(outcome.idle_share.is_some(), wait == Wait::Spin);
         assert!(outcome.client_cpu_ns > 0);

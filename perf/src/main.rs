@@ -1,4 +1,4 @@
-//! `quorate-perf`: load for Redis-protocol servers, light enough that the server is measured.
+//! `quorate-perf`: a load generator for Redis-protocol servers, light enough not to be the bottleneck.
 //!
 //! Results go to stdout as one JSON object; `perf/run` reads them. See `README.md`.
 
@@ -102,7 +102,7 @@ fn shape(options: &mut Options, pipeline: usize) -> Result<Shape, String> {
         command,
         keys: keys(options)?,
         value_bytes: options.take("value-bytes", 32)?,
-        // Whole batches.
+        // Rounded down to whole batches.
         requests: REQUESTS - REQUESTS % command.batch_requests(pipeline),
         seed: options.take("seed", 1)?,
     })
@@ -139,7 +139,7 @@ fn closed(mut options: Options) -> Result<(), String> {
     let outcome = closed_loop::run(&plan, &Workload::random(&shape))?;
     let idle_share = number_or_null(outcome.idle_share, 4);
     report(
-        // What counts: a batch's `WAIT` does not.
+        // A batch's `WAIT` is not counted.
         outcome.replies / batch as u64 * pipeline as u64,
         outcome.window,
         (outcome.server_cpu_ns, outcome.client_cpu_ns),
@@ -306,7 +306,7 @@ fn number_or_null(number: Option<f64>, digits: usize) -> String {
     number.map_or("null".to_owned(), |number| format!("{number:.digits$}"))
 }
 
-/// Prints what a window showed: what every load counts, and the fields of its `extra_fields`.
+/// Prints the results as JSON: the fields common to all loads, and `extra_fields`.
 fn report(
     replies: u64,
     window: Duration,

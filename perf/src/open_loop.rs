@@ -1,12 +1,11 @@
 //! Open loop: requests arrive at a fixed rate, whether or not the server keeps up.
 //!
-//! Latency counts from the instant at which a request was due, not from when it could be sent, so
-//! a server that stalls is charged for everyone who would have come meanwhile (no coordinated
-//! omission). `send_lag` tells how late the client itself sent: where its p99 comes near the
+//! Latency counts from when a request was due, not from when it could be sent, so a stall counts against every request
+//! scheduled meanwhile (no coordinated omission). `send_lag` is how late the client itself sent: if its p99 is near the
 //! latency's, the figures describe the client.
 //!
-//! Each connection walks the workload from a place of its own, so what is due on it is always one
-//! slice; at most one send per connection is in flight.
+//! Each connection walks the workload from its own offset, so its due requests are always one slice. At most one send
+//! per connection is in flight.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,7 +22,7 @@ use crate::workload::Workload;
 
 /// Requests due and unanswered, over all connections, at which the run counts as overloaded.
 const BACKLOG_MAX: usize = 1_000_000;
-/// How long after the window answers are waited for.
+/// How long to wait for outstanding replies after the window.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How requests are spaced.
@@ -35,7 +34,7 @@ pub enum Arrivals {
     Constant,
 }
 
-/// How to load.
+/// The parameters of a run.
 pub struct Plan {
     pub address: SocketAddr,
     pub connections: usize,
@@ -49,7 +48,7 @@ pub struct Plan {
     pub wait: Wait,
 }
 
-/// What the window showed; histograms in nanoseconds.
+/// The results of the measurement window. Histograms are in nanoseconds.
 pub struct Outcome {
     pub latency: Histogram<u64>,
     pub send_lag: Histogram<u64>,
@@ -61,7 +60,7 @@ pub struct Outcome {
 /// Runs warm-up, window and drain.
 ///
 /// # Errors
-/// An overloaded server, a wrong reply, a closed connection, or what the kernel refused.
+/// An overloaded server, a wrong reply, a closed connection, or a failed system call.
 pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
     let mut load = Load::new(plan, workload)?;
     let window_ns = load.window_ns.clone();
@@ -73,7 +72,7 @@ pub fn run(plan: &Plan, workload: &Workload) -> Result<Outcome, String> {
         load.poll(true)?;
     }
     let (server_cpu_ns, client_cpu_ns) = cpu.end(&plan.server_pids)?;
-    // What was due in the window while the client itself did not get to run.
+    // Sends the requests that fell due in the window while the client was not running.
     load.arrive(window_ns.end)?;
     let give_up_ns = load.now_ns() + DRAIN_TIMEOUT.as_nanos() as u64;
     while load.backlog > 0 {
@@ -102,9 +101,9 @@ struct Lane {
     due_unsent: VecDeque<u64>,
     due_unanswered: VecDeque<u64>,
     sending: bool,
-    /// Reply units that came beyond the last whole reply.
+    /// Reply units received after the last complete reply.
     units: u64,
-    /// The last chunk ended inside a line, which units counted in lines do not show.
+    /// The last chunk ended inside a line, which `units` cannot show when it counts lines.
     inside_line: bool,
 }
 
@@ -164,7 +163,7 @@ impl<'run> Load<'run> {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// One look at clock and ring; returns the time it began.
+    /// Sends due requests and handles completions. Returns the time at which it started.
     fn poll(&mut self, arriving: bool) -> Result<u64, String> {
         let now_ns = self.now_ns();
         if arriving {
@@ -201,7 +200,7 @@ impl<'run> Load<'run> {
         Ok(now_ns)
     }
 
-    /// Hands what is due to randomly drawn connections.
+    /// Assigns the requests that are due to random connections.
     fn arrive(&mut self, now_ns: u64) -> Result<(), String> {
         while self.next_due_ns <= now_ns as f64 {
             let connection = self.random.below(self.lanes.len() as u64) as usize;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The given options; each is taken once, what is left over is an error.
+/// The parsed options. Each is taken once, and any left over is an error.
 pub struct Options(BTreeMap<String, String>);
 
 impl Options {
     /// Pairs up `arguments`.
     ///
     /// # Errors
-    /// A word that is no option, an option without value, one given twice.
+    /// An argument that is not an option, an option without a value, or a repeated option.
     pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut arguments = arguments;
         let mut options = BTreeMap::new();
@@ -45,13 +45,13 @@ impl Options {
     /// Seconds, fractions allowed.
     ///
     /// # Errors
-    /// When it is no number of seconds.
+    /// If the value is not a valid number of seconds.
     pub fn take_seconds(&mut self, name: &str, default: f64) -> Result<Duration, String> {
         Duration::try_from_secs_f64(self.take(name, default)?)
             .map_err(|error| format!("--{name}: {error}"))
     }
 
-    /// Process ids or ports, say (`what` each is), separated by commas; none by default.
+    /// A comma-separated list, empty by default. `what` names an item in error messages.
     ///
     /// # Errors
     /// When one does not parse.
@@ -66,10 +66,10 @@ impl Options {
             .collect()
     }
 
-    /// Ends the taking.
+    /// Checks that every option was taken.
     ///
     /// # Errors
-    /// Names an option that nobody took.
+    /// Names an unknown option.
     pub fn finish(self) -> Result<(), String> {
         match self.0.keys().next() {
             None => Ok(()),

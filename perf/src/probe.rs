@@ -1,4 +1,4 @@
-//! How slow is memory just now?
+//! Measures current memory latency.
 //!
 //! On a shared host the neighbours' use of the last-level cache and of memory does not show in
 //! `/proc/stat`, yet it can double what a server pays per key. A chain of dependent loads through
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::random::Random;
 
-/// About what 100,000 small keys take in a server: beyond a core's own cache, within a shared one.
+/// About the size of 100,000 small keys in a server: larger than a core's private cache, smaller than the shared one.
 const CHAIN_BYTES: usize = 16 * 1024 * 1024;
 const LINE_BYTES: usize = 64;
 

@@ -1,6 +1,6 @@
-//! What a replicated write takes at the least: its bytes on their way to the followers, a synced
-//! write on every node's disk, the word of a majority. No terms and no elections, and nobody reads
-//! what was written: with it the server `bare` shows what a cluster without any logic does on a machine.
+//! The minimum that a replicated write needs: a send to the followers, a synced write on every node, and
+//! acknowledgements from a majority. There are no terms or elections, and the log is never read. With this, `bare`
+//! gives the upper bound for any cluster on a machine.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -11,16 +11,16 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What a disk writes at least, and how memory for it lies.
+/// The block size and buffer alignment for direct I/O.
 const PAGE: usize = 4096;
 
-/// The log is written from its beginning again where it would grow past this.
+/// The log wraps around at this size.
 const LOG_BYTES: usize = 64 << 20;
 
-/// Entries read at once, at most; more than the clients of a load send together.
+/// The most bytes per read; more than all clients of a load send at once.
 const READ_BYTES: usize = 8 << 20;
 
-/// A follower listens so soon after its start.
+/// How long a follower may take to start listening.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The leader's view of all nodes, itself among them.
@@ -29,14 +29,14 @@ pub struct Replicas {
     proposed: usize,
 }
 
-/// Where entries go, and how many of them are on its disk.
+/// A node's connection, and the number of entries on its disk.
 struct Node {
     socket: File,
     written: usize,
 }
 
 impl Replicas {
-    /// A node with a log of its own at `log` and followers at these ports of the loopback.
+    /// Creates the leader's log at `log`, and connects to the followers at these loopback ports.
     ///
     /// # Errors
     /// When the log cannot be made or a follower does not listen.
@@ -67,21 +67,21 @@ impl Replicas {
     /// Sends an entry to every node.
     ///
     /// # Errors
-    /// When one is gone.
+    /// If a node has disconnected.
     pub fn propose(&mut self, entry: &[u8]) -> io::Result<()> {
         self.proposed += 1;
         let mut frame = Vec::with_capacity(4 + entry.len());
         frame.extend_from_slice(&(entry.len() as u32).to_le_bytes());
         frame.extend_from_slice(entry);
-        // The others first: their way is longer.
+        // Followers first, because their latency is higher.
         let mut nodes = self.nodes.iter().rev();
         nodes.try_for_each(|node| (&node.socket).write_all(&frame))
     }
 
-    /// Takes the word of the node behind `descriptor`; false where it is none's.
+    /// Reads acknowledgements from `descriptor`. Returns false if it belongs to no node.
     ///
     /// # Errors
-    /// When the node is gone.
+    /// If the node has disconnected.
     pub fn read_acks(&mut self, descriptor: RawFd) -> io::Result<bool> {
         let mut nodes = self.nodes.iter_mut();
         let Some(node) = nodes.find(|node| node.socket.as_raw_fd() == descriptor) else {
@@ -102,7 +102,7 @@ impl Replicas {
     }
 }
 
-/// A follower that may have been started a moment ago.
+/// Connects to a follower, and retries while it starts.
 fn connect_follower(port: u16) -> io::Result<TcpStream> {
     let started = Instant::now();
     loop {
@@ -115,10 +115,10 @@ fn connect_follower(port: u16) -> io::Result<TcpStream> {
     }
 }
 
-/// A log at `path`, its blocks written once, as a log that is in use has them.
+/// Creates a log at `path` with all blocks already written, like a log in steady state.
 ///
 /// # Errors
-/// As of the file system.
+/// Any file system error.
 pub fn create(path: &Path) -> io::Result<File> {
     std::fs::write(path, vec![0; LOG_BYTES])?;
     let flags = libc::O_DIRECT | libc::O_DSYNC;
@@ -130,11 +130,11 @@ pub fn create(path: &Path) -> io::Result<File> {
     Ok(log)
 }
 
-/// Writes the entries that come from `leader` to `log`, all that wait at once, and answers a byte
-/// for each. Until the leader is gone.
+/// Writes the entries from `leader` to `log` in batches, and acknowledges each with one byte, until the leader
+/// disconnects.
 ///
 /// # Errors
-/// When either fails.
+/// If the socket or the log fails.
 pub fn follow(mut leader: &File, log: &File) -> io::Result<()> {
     let mut memory = vec![0; READ_BYTES + PAGE];
     let aligned = memory.as_ptr().align_offset(PAGE);
@@ -189,7 +189,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let log = create(&folder.join("follower")).expect("a log");
-        // The second never says a word.
+        // The second follower never acknowledges.
         let mut replicas = Replicas::connect(&folder.join("leader"), &[port, port]).expect("nodes");
         let (first, _) = listener.accept().expect("the first");
         let _second = listener.accept().expect("the second");

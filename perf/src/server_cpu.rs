@@ -56,14 +56,14 @@ impl CpuTime {
     }
 }
 
-/// CPU time that servers and this client spend from one moment to another.
+/// Measures the CPU time of the servers and this client over an interval.
 pub struct CpuMeter {
     servers: Option<CpuTime>,
     client: CpuTime,
 }
 
 impl CpuMeter {
-    /// The clocks now; of no server where `pids` is empty.
+    /// Starts measuring. With empty `pids`, only the client is measured.
     ///
     /// # Errors
     /// When a process is gone.
@@ -75,7 +75,7 @@ impl CpuMeter {
         })
     }
 
-    /// Nanoseconds of the servers, and of this process, since then.
+    /// Returns the CPU nanoseconds of the servers and of this process since the start.
     ///
     /// # Errors
     /// As [`CpuMeter::start`].
@@ -128,7 +128,7 @@ mod tests {
         let pids = [std::process::id()];
         let before = CpuTime::read(&pids).unwrap();
         let started = std::time::Instant::now();
-        // However long a busy machine takes to let this thread have 10 ms of a core.
+        // Spins until the process has used 10 ms of CPU, however busy the machine is.
         while CpuTime::read(&pids).unwrap().since(&before) < 10_000_000 {
             assert!(started.elapsed().as_secs() < 60, "no time of its own");
         }

@@ -1,16 +1,15 @@
 //! Sockets on one io_uring: multishot receive into a ring of buffers, plain sends.
 //!
-//! Where the client has a core to itself ([`Wait::Spin`]), the thread never waits in the kernel. It
-//! watches the completion and task-run flags in shared memory and enters only when there is
-//! something to submit or to collect, so the server is not charged for waking the client, and the
-//! time between two finds is the client's idle time. Where servers and client share cores
-//! ([`Wait::Sleep`]), spinning would take from what is measured: the thread sleeps in the kernel.
+//! With a dedicated core ([`Wait::Spin`]), the thread never waits in the kernel. It polls the completion and task-run
+//! flags in shared memory, and enters the kernel only to submit or collect. So the server does not pay for waking the
+//! client, and time spent in empty polls is the client's idle time. If servers and client share cores
+//! ([`Wait::Sleep`]), spinning would take CPU from the servers, so the thread sleeps in the kernel.
 //!
 //! Invariants
 //! - A received chunk stays valid until [`Wire::recycle`]; each buffer id is recycled once.
 //! - Sent bytes outlive the ring (`'bytes`): nothing is copied on the way to the kernel.
 //!
-//! Not done here: order of two sends in flight on one connection. The loops keep one at most.
+//! Two sends in flight on one connection are not ordered. The loops keep at most one.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::io;
@@ -27,17 +26,17 @@ const ENTER_GETEVENTS: u32 = 1;
 const BUFFER_GROUP: u16 = 0;
 /// Holds a whole batch of 64 values of 32 bytes several times over.
 const BUFFER_BYTES: usize = 16 * 1024;
-/// Power of two, as the kernel asks; twice the connections that the table uses, and then some.
+/// A power of two, as the kernel requires, and more than twice the connections that the benchmarks use.
 const BUFFERS: u16 = 256;
 const SUBMISSIONS: u32 = 4096;
 const SENT: u64 = 1 << 32;
-/// Longest sleep without a look at the clock.
+/// The longest sleep between checks of the clock.
 pub const SLEEP_MAX: Duration = Duration::from_millis(10);
 
-/// What the thread does while nothing happens.
+/// How the thread waits for events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Looks again and again: for a client with a core of its own.
+    /// Busy-polls: for a client with a dedicated core.
     Spin,
     /// Sleeps in the kernel: for a client that shares its core with servers.
     Sleep,
@@ -56,20 +55,19 @@ impl FromStr for Wait {
 }
 
 impl Wait {
-    /// For [`Wire::poll`]: `sleep_max`, and no more than [`SLEEP_MAX`], where there is sleeping at
-    /// all.
+    /// The sleep limit for [`Wire::poll`]: `sleep_max` capped at [`SLEEP_MAX`], or `None` when spinning.
     pub fn at_most(self, sleep_max: Duration) -> Option<Duration> {
         (self == Self::Sleep).then_some(sleep_max.min(SLEEP_MAX))
     }
 }
 
-/// Lets sleeps end when they should: threads otherwise wake up to 50 us late.
+/// Minimizes the timer slack: threads otherwise wake up to 50 us late.
 pub fn sleep_exactly() {
     // SAFETY: no pointers involved.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1) };
 }
 
-/// What happened on a connection.
+/// An event on a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     /// `bytes` arrived; read them with [`Wire::chunk`], then [`Wire::recycle`] the event.
@@ -78,7 +76,7 @@ pub enum Event {
         buffer: u16,
         bytes: usize,
     },
-    /// A send that asked for it is done.
+    /// A send with `notify` has completed.
     Sent { connection: usize },
     /// The other side of some connection closed.
     Closed,
@@ -97,7 +95,7 @@ impl<'bytes> Wire<'bytes> {
     /// Opens `connections` connections to `address`.
     ///
     /// # Errors
-    /// When the server refuses one, or io_uring is not to be had.
+    /// If a connection fails, or io_uring is unavailable.
     pub fn connect(address: SocketAddr, connections: usize) -> io::Result<Self> {
         let sockets = (0..connections)
             .map(|_| TcpStream::connect(address))
@@ -130,8 +128,8 @@ impl<'bytes> Wire<'bytes> {
         })
     }
 
-    /// Queues `bytes` for `connection`; they leave with the next [`Wire::poll`]. With `notify` a
-    /// [`Event::Sent`] tells when the kernel has taken all of them.
+    /// Queues `bytes` for `connection`, to be submitted by the next [`Wire::poll`]. With `notify`, an [`Event::Sent`]
+    /// reports when the kernel has taken all of them.
     ///
     /// # Errors
     /// When the ring refuses the entries already queued.
@@ -148,9 +146,8 @@ impl<'bytes> Wire<'bytes> {
         unsafe { self.push(&entry) }
     }
 
-    /// Submits what is queued and appends what has happened to `events`. With `sleep_max` it
-    /// sleeps so long for something to happen; otherwise never, and is false if nothing was there
-    /// to do.
+    /// Submits queued operations and appends completions to `events`. With `sleep_max`, waits up to that long for one.
+    /// Otherwise it never sleeps, and returns false if there was nothing to do.
     ///
     /// # Errors
     /// A failed send or receive, with its cause.
@@ -236,7 +233,7 @@ fn to_event(completion: &cqueue::Entry, rearm: &mut Vec<usize>) -> io::Result<Op
     }
     if result < 0 {
         return match -result {
-            // All buffers were taken: they come back in this turn, then receiving starts again.
+            // All buffers are in use. They are recycled in this iteration, and the receive is then rearmed.
             libc::ENOBUFS => Ok(None),
             code => Err(io::Error::from_raw_os_error(code)),
         };

@@ -1,4 +1,4 @@
-//! What is sent: requests encoded once, walked round and round.
+//! Pre-encoded requests, which the load loops cycle through.
 //!
 //! A [`Workload`] is a buffer of encoded requests over random keys, with the size of the reply
 //! that each must get. The load loops only slice it, so one operation costs the client two
@@ -8,13 +8,13 @@
 //! - Same options, same bytes: the generator is seeded, so both servers of a pair get one load.
 //! - A key's value depends on the key alone ([`crate::command::value_of`]), so a `GET` has one right answer
 //!   whatever `SET`s ran before it, and replies can be compared byte by byte.
-//! - Types do not meet: each command has its own key prefix. Strings use redis-benchmark's
-//!   `key:%012d`, so that its `GET`s hit what we loaded.
+//! - Each data type has its own key prefix, so types never conflict. Strings use redis-benchmark's `key:%012d`, so that
+//!   its `GET`s hit the preloaded keys.
 
 use crate::command::{Command, Counting};
 use crate::random::Random;
 
-/// Shape of a workload.
+/// The parameters of a workload.
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub command: Command,
@@ -56,7 +56,7 @@ impl Workload {
         builder.finish(shape.command.counting())
     }
 
-    /// Encodes one `SET` of every key in order: what a server is loaded with beforehand.
+    /// Encodes one `SET` for every key, in order, to preload a server.
     pub fn every_key(keys: u64, value_bytes: usize) -> Self {
         let shape = Shape {
             command: Command::Set,
@@ -114,7 +114,7 @@ struct WorkloadBuilder {
     replies: Replies,
     exact: bool,
     first_byte: Vec<u8>,
-    /// Draws which of a mixed load's requests read, apart from the keys.
+    /// Chooses which requests of a mixed load are reads, independently of the keys.
     coin: Random,
 }
 

@@ -1,15 +1,15 @@
 //! Sets of commands.
 
-/// Ids of commands are below this.
+/// The exclusive upper bound of command ids.
 pub const IDS_MAX: usize = 1024;
 
-/// Commands by their ids, a bit for each.
+/// A bitset of command ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandSet([u64; IDS_MAX / 64]);
 
 impl CommandSet {
     pub const NONE: CommandSet = CommandSet([0; IDS_MAX / 64]);
-    /// Those that will come included.
+    /// All commands, including future ones.
     pub const ALL: CommandSet = CommandSet([u64::MAX; IDS_MAX / 64]);
 
     #[inline]
@@ -18,7 +18,7 @@ impl CommandSet {
         word.is_some_and(|word| word >> (id % 64) & 1 == 1)
     }
 
-    /// Adds the commands of `others`, or takes them out.
+    /// Adds or removes the commands in `others`.
     pub fn change(&mut self, others: &CommandSet, adds: bool) {
         for (own, other) in self.0.iter_mut().zip(others.0) {
             match adds {

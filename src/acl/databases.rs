@@ -8,10 +8,10 @@ use crate::limits::DATABASES;
 use super::RuleError;
 use super::user::words;
 
-/// `rule`, or the selector that it is, without rules for databases. May be empty.
+/// Strips database rules from a rule or a parenthesized selector. The result may be empty.
 ///
 /// # Errors
-/// One of them excludes a database, or is malformed.
+/// A database rule excludes a database, or is malformed.
 pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
     let [b'(', inner @ .., b')'] = rule else {
         return Ok(match allows_all(rule)? {

@@ -1,17 +1,16 @@
-//! Users, and what they may do: Redis' access control lists as plain data.
+//! Redis' access control lists as plain data: users and their permissions.
 //!
-//! A user is made by rules, as `ACL SETUSER` takes them ([`User::apply`]). Written out they are what
-//! `ACL LIST` shows ([`User::rules`]), and that text is what the catalog replicates. Whoever reads it
-//! gets the same user with tables that are cheap to ask: a bit for each command, and patterns made ready.
+//! A user is built from `ACL SETUSER` rules ([`User::apply`]). Its serialized rules ([`User::rules`]) are what `ACL
+//! LIST` shows and what the catalog replicates. Parsing that text gives the same user, in a form that is fast to check:
+//! a bitset of commands, and compiled patterns.
 //!
 //! Invariants
-//! - Rules that were written read back to the same user.
-//! - Of a password only its SHA-256 is kept, and no `Debug` shows that.
-//! - What a name like `get` or `@read` stands for is the table's of commands to say ([`NameResolver`]): here a
-//!   command is a number.
-//! - What cannot be read allows nothing.
+//! - Serialized rules parse back to the same user.
+//! - Only the SHA-256 of a password is stored, and `Debug` never prints it.
+//! - Commands are numeric ids here. The command table resolves names such as `get` or `@read` ([`NameResolver`]).
+//! - Rules that cannot be parsed allow nothing.
 //!
-//! Not done here: which keys and channels a request touches (`command`), who a connection is (`session`).
+//! Not done here: finding a request's keys and channels (`command`), and a connection's login (`session`).
 
 mod command_set;
 mod databases;
@@ -33,29 +32,29 @@ pub use selector::{Permission, Selector};
 pub use user::{User, is_name, join_selectors, without_clear_text};
 pub use users::{DEFAULT, Users};
 
-/// What a name behind `+` or `-` stands for.
+/// The commands that a name after `+` or `-` refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleTarget {
     /// `get`, `config`, `config|get`, `@read`
     Commands(CommandSet),
-    /// `select|0`: the command with this id where its first argument is what stands behind the bar.
+    /// `select|0`: the command with this id, if its first argument equals the text after the bar.
     FirstArgument(u16),
 }
 
-/// Looks a name up, which is in lower case.
+/// Resolves a lower-case command or category name.
 pub type NameResolver = fn(&str) -> Result<RuleTarget, RuleError>;
 
-/// How rules are read.
+/// Options for parsing rules.
 #[derive(Clone, Copy)]
 pub struct RuleOptions {
     pub names: NameResolver,
-    /// A user that is new, or reset, may use every channel (`acl-pubsub-default`).
+    /// A new or reset user may use every channel (`acl-pubsub-default`).
     pub all_channels: bool,
-    /// What `names` does not know is kept, and allows nothing: another node may know it.
+    /// Keep rules with unknown names, which allow nothing here but may be known to another node.
     pub keeps_unknown: bool,
 }
 
-/// What is wrong with a rule.
+/// The reason that a rule is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleError {
     UnknownName,
@@ -71,7 +70,7 @@ pub enum RuleError {
 }
 
 impl fmt::Display for RuleError {
-    /// In Redis' words.
+    /// Uses Redis' messages where it has them.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             RuleError::UnknownName => "Unknown command or category name in ACL",

@@ -1,4 +1,4 @@
-//! What is kept of a password.
+//! Password hashes.
 
 use std::fmt;
 use std::hint::black_box;
@@ -12,12 +12,12 @@ const BYTES: usize = 32;
 pub struct Password([u8; BYTES]);
 
 impl Password {
-    /// That of a password in clear text. O(bytes).
+    /// Hashes a plain-text password. O(bytes).
     pub fn of(text: &[u8]) -> Password {
         Password(Sha256::digest(text).into())
     }
 
-    /// That which was written out: 64 digits, those above 9 in lower case.
+    /// Parses a hash of 64 lower-case hex digits.
     pub fn from_hex(digits: &[u8]) -> Option<Password> {
         let value = |digit: u8| match digit {
             b'0'..=b'9' => Some(digit - b'0'),
@@ -34,7 +34,7 @@ impl Password {
         Some(Password(bytes))
     }
 
-    /// Whether both are of one password. In constant time.
+    /// Compares two hashes in constant time.
     pub fn constant_time_eq(&self, other: &Password) -> bool {
         let pairs = self.0.iter().zip(&other.0);
         black_box(pairs.fold(0, |differing, (one, other)| differing | (one ^ other))) == 0

@@ -1,4 +1,4 @@
-//! Patterns of keys and channels. Most are a text with one `*` behind it: those are compared as such.
+//! Key and channel patterns, with fast paths for literals and for the common form `prefix*`.
 
 use crate::glob;
 
@@ -13,16 +13,16 @@ pub struct Pattern {
 
 #[derive(Debug, Clone)]
 enum Form {
-    /// Nothing in it stands for anything else.
+    /// No special characters.
     Literal,
-    /// Whatever begins as the text does without its last byte, a `*`.
+    /// A literal followed by one `*`.
     Prefix,
     Glob(Box<glob::Pattern>),
 }
 
 impl Pattern {
     /// # Errors
-    /// [`RuleError::Syntax`] where it has blanks or NUL, or is too long.
+    /// [`RuleError::Syntax`] if the pattern contains whitespace or NUL, or is too long.
     pub fn new(text: &[u8]) -> Result<Pattern, RuleError> {
         if has_blanks(text) {
             return Err(RuleError::Syntax);
@@ -46,13 +46,13 @@ impl Pattern {
         &self.text
     }
 
-    /// The bytes before the last `*`, where nothing else in the pattern is special.
+    /// The literal part of a prefix pattern.
     #[inline]
     fn prefix(&self) -> &[u8] {
         &self.text[..self.text.len().saturating_sub(1)]
     }
 
-    /// Whether a name matches. One that takes too long to compare does not.
+    /// Whether `name` matches. A match that exceeds the work limit counts as a mismatch.
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
         match &self.form {
@@ -62,13 +62,13 @@ impl Pattern {
         }
     }
 
-    /// Whether every name that begins so is known to match.
+    /// Whether every name with this prefix is known to match.
     pub fn covers(&self, prefix: &[u8]) -> bool {
         matches!(self.form, Form::Prefix) && prefix.starts_with(self.prefix())
     }
 }
 
-/// Whether a text has blanks or NUL: no name of a user and no pattern has.
+/// Whether `text` contains whitespace or NUL, which user names and patterns must not.
 pub(super) fn has_blanks(text: &[u8]) -> bool {
     // As C's `isspace`.
     text.iter().any(|byte| matches!(byte, 0 | 9..=13 | b' '))

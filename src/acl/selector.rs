@@ -1,8 +1,9 @@
-//! Commands with the keys and channels that they may touch. A user has one, and more in parentheses.
+//! ACL selectors: a set of commands with the keys and channels that they may access. A user has a root selector, and
+//! optionally more in parentheses.
 
 use super::{CommandSet, NameResolver, Pattern, RuleError, RuleOptions, RuleTarget};
 
-/// What is done to a key: it is read, written, both, or neither.
+/// A kind of key access: read, write, both or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permission(u8);
 
@@ -22,14 +23,14 @@ impl Permission {
     }
 }
 
-/// Keys, and what may be done to them.
+/// A key pattern and the access that it allows.
 #[derive(Debug, Clone)]
 struct KeyPattern {
     permission: Permission,
     pattern: Pattern,
 }
 
-/// A `+` or `-` with the name behind it.
+/// A `+name` or `-name` rule.
 #[derive(Debug, Clone)]
 struct CommandRule {
     adds: bool,
@@ -44,18 +45,18 @@ pub struct Selector {
     keys: Option<Vec<KeyPattern>>,
     /// `None`: all.
     channels: Option<Vec<Pattern>>,
-    /// The rules of commands begin with `+@all`, and not with `-@all`.
+    /// Whether the command rules start with `+@all` rather than `-@all`.
     starts_with_all: bool,
-    /// Those behind that, in order.
+    /// The command rules after that, in order.
     commands: Vec<CommandRule>,
-    /// What they come to.
+    /// The resulting set of allowed commands.
     allowed: CommandSet,
-    /// Commands that are allowed with these first arguments alone.
+    /// Commands that are allowed only with these first arguments.
     first_arguments: Vec<(u16, Box<str>)>,
 }
 
 impl Selector {
-    /// One that allows no command and no key.
+    /// A selector that allows no command and no key.
     pub fn new(all_channels: bool) -> Selector {
         Selector {
             keys: Some(Vec::new()),
@@ -70,7 +71,7 @@ impl Selector {
     /// Applies a rule.
     ///
     /// # Errors
-    /// What is wrong with it; nothing is changed then.
+    /// The rule is invalid. Nothing is changed then.
     pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -81,7 +82,7 @@ impl Selector {
             _ if is("allcommands") || is("+@all") => self.reset_commands(true),
             _ if is("nocommands") || is("-@all") => self.reset_commands(false),
             [b'~', pattern @ ..] => self.add_keys(Permission::ALL, pattern)?,
-            // Redis looks at this first.
+            // Redis reports this error before a syntax error.
             [b'%', ..] if self.keys.is_none() => return Err(RuleError::AfterAllKeys),
             [b'%', rest @ ..] => {
                 let (permission, pattern) = permission_of(rest)?;
@@ -149,7 +150,7 @@ impl Selector {
             Err(_) if options.keeps_unknown => {}
             Err(error) => return Err(error),
         }
-        // What it says anew, of itself or of a part of it, need not be said any more.
+        // The new rule supersedes earlier rules for the same name or its subcommands.
         self.commands.retain(|old| {
             let suffix = old.name.strip_prefix(&*name);
             !suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('|'))
@@ -159,7 +160,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Whether it allows a command, of which the first argument is this.
+    /// Whether the command is allowed with this first argument.
     #[inline]
     pub fn may_run(&self, id: u16, argument: Option<&[u8]>) -> bool {
         self.allowed.has(id)
@@ -181,18 +182,18 @@ impl Selector {
         bytes.any(|byte| byte.is_ascii_whitespace())
     }
 
-    /// Whether it allows every command, those that will come included.
+    /// Whether every command is allowed, including future ones.
     pub fn may_run_all(&self) -> bool {
         self.allowed == CommandSet::ALL
     }
 
-    /// Whether everything may be done to every key.
+    /// Whether all keys may be read and written.
     #[inline]
     pub fn has_all_keys(&self) -> bool {
         self.keys.is_none()
     }
 
-    /// Whether this may be done to every key.
+    /// Whether `permission` is granted for every key.
     pub fn may_touch_all(&self, permission: Permission) -> bool {
         let is_all =
             |one: &KeyPattern| one.permission.has(permission) && one.pattern.text() == b"*";
@@ -201,7 +202,7 @@ impl Selector {
             .is_none_or(|keys| keys.iter().any(is_all))
     }
 
-    /// Whether this may be done to a key.
+    /// Whether `permission` is granted for `key`.
     #[inline]
     pub fn may_touch(&self, key: &[u8], permission: Permission) -> bool {
         let is_allowed =
@@ -211,7 +212,7 @@ impl Selector {
             .is_none_or(|keys| keys.iter().any(is_allowed))
     }
 
-    /// Whether every key that begins so may be read.
+    /// Whether every key with this prefix may be read.
     pub fn may_read_from(&self, prefix: &[u8]) -> bool {
         let is_allowed =
             |one: &KeyPattern| one.permission.has(Permission::READ) && one.pattern.covers(prefix);
@@ -224,7 +225,7 @@ impl Selector {
         self.channels.is_none()
     }
 
-    /// Whether a channel may be used, or a pattern of channels: that must be in the list as it is.
+    /// Whether a channel may be used. A channel pattern must equal one of the allowed patterns literally.
     pub fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let Some(channels) = &self.channels else {
             return true;
@@ -235,7 +236,7 @@ impl Selector {
         })
     }
 
-    /// The rules of keys, as `ACL GETUSER` shows them.
+    /// The key rules, as `ACL GETUSER` shows them.
     pub fn key_rules(&self) -> Vec<u8> {
         let Some(keys) = &self.keys else {
             return b"~*".to_vec();
@@ -251,7 +252,7 @@ impl Selector {
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The rules of channels, likewise.
+    /// The channel rules, as `ACL GETUSER` shows them.
     pub fn channel_rules(&self) -> Vec<u8> {
         let Some(channels) = &self.channels else {
             return b"&*".to_vec();
@@ -260,7 +261,7 @@ impl Selector {
         rules.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The rules of commands, likewise.
+    /// The command rules, as `ACL GETUSER` shows them.
     pub fn command_rules(&self) -> String {
         let first = if self.starts_with_all {
             "+@all"
@@ -273,7 +274,7 @@ impl Selector {
         })
     }
 
-    /// All of them, as `ACL LIST` shows them.
+    /// All rules, as `ACL LIST` shows them.
     pub fn rules(&self) -> Vec<u8> {
         let mut rules = self.key_rules();
         if !rules.is_empty() {
@@ -292,7 +293,7 @@ impl Selector {
     }
 }
 
-/// A category must be one; of others, the part behind a bar may be any.
+/// Resolves a command or category name, rejecting an empty one.
 fn look_up(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
     match name {
         "" | "@" => Err(RuleError::UnknownName),
@@ -300,7 +301,7 @@ fn look_up(name: &str, names: NameResolver) -> Result<RuleTarget, RuleError> {
     }
 }
 
-/// What stands between `%` and `~`, and the pattern behind that.
+/// Parses the rest of a `%RW~pattern` rule into its permission and its pattern.
 fn permission_of(rule: &[u8]) -> Result<(Permission, &[u8]), RuleError> {
     let end = rule.iter().position(|byte| *byte == b'~');
     let (letters, pattern) = match end {

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 
-/// `get` is 1, `set` 2; `config` 3 with its parts 4 and 5; `select` 6, which has no parts.
+/// A test command table: `get` is 1, `set` 2, `config` 3 with subcommands 4 and 5, and `select` 6.
 fn names(name: &str) -> Result<RuleTarget, RuleError> {
     let ids: &[u16] = match name {
         "get" => &[1],
@@ -101,7 +101,7 @@ fn invalid_rules_are_rejected() {
     }
     let open: [&[u8]; 3] = [b"+get", b"(+set", b"~x"];
     assert_eq!(join_selectors(&open), Err(&b"(+set"[..]));
-    // A node that is older than another one keeps what that has written.
+    // An older node preserves rules for commands that only a newer node knows.
     let options = RuleOptions {
         keeps_unknown: true,
         ..OPTIONS
@@ -163,7 +163,7 @@ fn keys_and_channels_match_patterns() {
         selector.may_use_channel(b"news.art", false) && selector.may_use_channel(b"plain", false)
     );
     assert!(!selector.may_use_channel(b"news", false));
-    // A pattern of channels is allowed where it stands in the list itself.
+    // A channel pattern is allowed only if it is listed literally.
     assert!(
         selector.may_use_channel(b"news.*", true) && !selector.may_use_channel(b"news.a*", true)
     );
@@ -215,7 +215,7 @@ fn unchanged_rows_are_not_parsed_again() {
     let users = Users::of([(&b"alice"[..], &later)].into_iter(), None, &OPTIONS);
     assert_eq!(users.get(b"alice").unwrap().changed_ms(), 8);
     assert!(both.default_user().is_open() && both.default_user().is_unrestricted());
-    // What cannot be read may do nothing.
+    // A corrupt row gives a user without permissions.
     let damaged = Arc::<[u8]>::from(&b"1234567812345678nonsense"[..]);
     let rows = [(DEFAULT, &damaged)];
     let users = Users::of(rows.into_iter(), None, &OPTIONS);

@@ -1,30 +1,30 @@
-//! One user.
+//! An ACL user, and the parsing and formatting of its rules.
 
 use std::borrow::Cow;
 
 use super::pattern::has_blanks;
 use super::{Password, RuleError, RuleOptions, Selector};
 
-/// A user.
+/// An ACL user: its passwords and permissions.
 #[derive(Debug, Clone)]
 pub struct User {
     name: Box<[u8]>,
-    /// Tells it from a user of this name that was deleted: where in the log it was made.
+    /// The log position of its creation, which distinguishes it from a deleted user with the same name.
     made_at: u64,
-    /// When its rules became these, Unix ms.
+    /// When the rules last changed, in Unix ms.
     changed_ms: u64,
     is_on: bool,
-    /// Any password is right.
+    /// `nopass`: any password is accepted.
     nopass: bool,
-    /// `skip-sanitize-payload`: kept and shown, and without effect. What `RESTORE` takes is always checked.
+    /// `skip-sanitize-payload`: stored and shown, but without effect. `RESTORE` payloads are always validated.
     skips_checks: bool,
     passwords: Vec<Password>,
-    /// The user's own first, then those in parentheses.
+    /// The root selector first, then those in parentheses.
     selectors: Vec<Selector>,
 }
 
 impl User {
-    /// One that is off and may do nothing.
+    /// A disabled user without permissions.
     pub fn new(name: &[u8], made_at: u64, all_channels: bool) -> User {
         User {
             name: name.into(),
@@ -38,26 +38,26 @@ impl User {
         }
     }
 
-    /// The user of this name as a server begins with it: it needs no password, and may do everything.
+    /// A user like the initial default user: no password and all permissions.
     pub fn unrestricted(name: &[u8], options: &RuleOptions) -> User {
         let mut user = User::new(name, 0, true);
         (user.is_on, user.nopass) = (true, true);
         for rule in [&b"~*"[..], b"+@all"] {
-            // These two cannot be wrong.
+            // These two rules cannot fail.
             let _ = user.selectors[0].apply(rule, options);
         }
         user
     }
 
-    /// The same user, whose rules became these at this time, Unix ms.
+    /// Sets the time of the last rule change, in Unix ms.
     pub fn changed_at(self, changed_ms: u64) -> User {
         User { changed_ms, ..self }
     }
 
-    /// The user that these rules make, written by [`User::rules`]. O(bytes).
+    /// Parses a user from the output of [`User::rules`]. O(bytes).
     ///
     /// # Errors
-    /// The first that is none.
+    /// The error of the first invalid rule.
     pub fn read(
         name: &[u8],
         made_at: u64,
@@ -72,10 +72,10 @@ impl User {
         Ok(user)
     }
 
-    /// Applies a rule of `ACL SETUSER`; one in parentheses is a whole selector. O(bytes).
+    /// Applies an `ACL SETUSER` rule. A rule in parentheses adds a selector. O(bytes).
     ///
     /// # Errors
-    /// What is wrong with it; nothing is changed then.
+    /// The rule is invalid. Nothing is changed then.
     pub fn apply(&mut self, rule: &[u8], options: &RuleOptions) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
@@ -116,10 +116,10 @@ impl User {
         Ok(())
     }
 
-    /// The user that this one's [`User::rules`] read back as, which is what the catalog will hold. O(bytes).
+    /// Serializes and reparses the rules, which gives the user as the catalog will hold it. O(bytes).
     ///
     /// # Errors
-    /// They would not read back, or with other permissions.
+    /// The rules would not parse, or would give different permissions.
     pub fn read_back(&self, options: &RuleOptions) -> Result<User, RuleError> {
         let closes_early = |selector: &Selector| {
             let rules = selector.rules();
@@ -141,32 +141,32 @@ impl User {
         &self.name
     }
 
-    /// Where in the log it was made; 0 where it was there from the beginning.
+    /// The log position at which the user was created, or 0 for an initial user.
     pub fn made_at(&self) -> u64 {
         self.made_at
     }
 
-    /// When its rules became these, Unix ms; 0 where they were so from the beginning.
+    /// When the rules last changed, in Unix ms, or 0 if they never did.
     pub fn changed_ms(&self) -> u64 {
         self.changed_ms
     }
 
-    /// Whether a connection may become this user.
+    /// Whether the user is enabled.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Whether it needs no password.
+    /// Whether any password is accepted (`nopass`).
     pub fn takes_any(&self) -> bool {
         self.nopass
     }
 
-    /// Whether a connection is this user without a word.
+    /// Whether the user is enabled and needs no authentication.
     pub fn is_open(&self) -> bool {
         self.is_on && self.nopass
     }
 
-    /// Whether this is a password of the user, which is on. O(passwords), in constant time for each.
+    /// Whether the user is enabled and accepts this password. Compares with each password in constant time.
     pub fn takes(&self, password: &Password) -> bool {
         let known = self.passwords.iter();
         let is_known = known.fold(false, |found, one| found | one.constant_time_eq(password));
@@ -177,13 +177,13 @@ impl User {
         &self.selectors
     }
 
-    /// Whether it may do everything.
+    /// Whether the user may use all commands, keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         let mut selectors = self.selectors.iter();
         selectors.any(|one| one.may_run_all() && one.has_all_keys() && one.has_all_channels())
     }
 
-    /// What `ACL GETUSER` shows as flags.
+    /// The flags, as `ACL GETUSER` shows them.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
         if self.nopass {
@@ -200,7 +200,7 @@ impl User {
         &self.passwords
     }
 
-    /// The rules that make this user of a new one, as `ACL LIST` shows them.
+    /// The rules that recreate this user, as `ACL LIST` shows them.
     pub fn rules(&self) -> Vec<u8> {
         let mut rules = self.flags().join(" ").into_bytes();
         for password in &self.passwords {
@@ -218,7 +218,7 @@ impl User {
     }
 }
 
-/// What `rule` says without a password in clear text, which becomes its hash.
+/// Replaces a plain-text password in `rule` with its hash.
 pub fn without_clear_text(rule: &[u8]) -> Cow<'_, [u8]> {
     let (mark, text) = match rule {
         [b'>', text @ ..] => ('#', text),
@@ -243,10 +243,10 @@ pub fn is_name(name: &[u8]) -> bool {
     !has_blanks(name)
 }
 
-/// Rules as they were given, words of one in parentheses put together.
+/// Turns words into rules by joining the words of each parenthesized selector.
 ///
 /// # Errors
-/// The word that opens parentheses which nothing closes.
+/// The word with an unmatched opening parenthesis.
 pub fn join_selectors<'w>(words: &[&'w [u8]]) -> Result<Vec<Vec<u8>>, &'w [u8]> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
     let mut open = None;

@@ -1,11 +1,11 @@
-//! All users.
+//! The set of all ACL users, parsed from catalog rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{CommandSet, RuleOptions, RuleTarget, User};
 
-/// The name of the user that every connection is at first.
+/// The name of the user that every connection starts as.
 pub const DEFAULT: &[u8] = b"default";
 
 /// The users of a cluster. There is always one called [`DEFAULT`].
@@ -17,7 +17,7 @@ pub struct Users {
 
 #[derive(Debug, Clone)]
 struct Entry {
-    /// What it was read from. The user that a server begins with comes from nowhere.
+    /// The catalog row that the user was parsed from. `None` for the initial default user.
     row: Option<Arc<[u8]>>,
     user: Arc<User>,
 }
@@ -30,7 +30,7 @@ const NO_COMMANDS: RuleOptions = RuleOptions {
 };
 
 impl Default for Users {
-    /// Those of a server that has heard of none.
+    /// Only the unrestricted default user.
     fn default() -> Self {
         Users::of(std::iter::empty(), None, &NO_COMMANDS)
     }
@@ -40,19 +40,19 @@ impl Default for Users {
 const HEAD_BYTES: usize = 16;
 
 impl User {
-    /// What the catalog keeps of it besides its name.
+    /// The user's catalog row, which excludes the name.
     ///
     /// | bytes | meaning |
     /// |---|---|
-    /// | 8 | where in the log it was made, little-endian |
-    /// | 8 | when its rules became these, Unix ms, little-endian |
+    /// | 8 | log position of its creation, little-endian |
+    /// | 8 | time of the last rule change, Unix ms, little-endian |
     /// | .. | its rules, as `ACL LIST` shows them |
     pub fn row(&self) -> Vec<u8> {
         let head = [self.made_at(), self.changed_ms()].map(u64::to_le_bytes);
         [head.as_flattened(), &self.rules()[..]].concat()
     }
 
-    /// Whoever cannot be read may do nothing.
+    /// Parses a row. A corrupt row gives a user without permissions.
     fn of_row(name: &[u8], row: &[u8], options: &RuleOptions) -> User {
         let Some((head, rules)) = row.split_first_chunk::<HEAD_BYTES>() else {
             return User::new(name, 0, false);
@@ -70,8 +70,8 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl Users {
-    /// The users that these rows hold, each with its name. Those that `before` has from the same row are
-    /// not read again. O(users, bytes of the others).
+    /// Parses users from `(name, row)` pairs, reusing those in `before` whose row is unchanged. O(users + bytes of
+    /// changed rows).
     pub fn of<'r>(
         rows: impl Iterator<Item = (&'r [u8], &'r Arc<[u8]>)>,
         before: Option<&Users>,
@@ -107,13 +107,13 @@ impl Users {
         self.all.get(name).map(|entry| &entry.user)
     }
 
-    /// The user that every connection is at first.
+    /// The user that every connection starts as.
     #[inline]
     pub fn default_user(&self) -> &Arc<User> {
         &self.default
     }
 
-    /// All of them, in the order of their names.
+    /// All users, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.all.values().map(|entry| &entry.user)
     }

@@ -20,19 +20,19 @@ use crate::raft::NOTHING_APPLIED;
 use crate::slot::SlotRange;
 use crate::sync::{Mutex, unpoisoned};
 
-/// After how long a place is tried again that was in trouble.
+/// The delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node waits that does not lead, at most, before it makes what the leader may be making.
+/// The longest that a follower waits for the leader's backup before making its own.
 const TAKEOVER_DELAY_MAX_S: u64 = 3600;
 
-/// How often a node that waits for another's backup looks whether it is there, in seconds.
+/// How often a follower checks for another node's backup, in seconds.
 const POLL_S: u64 = 60;
 
-/// The core that has the log answers with the data.
+/// The channel on which the Raft core returns a snapshot.
 pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
 
-/// What the thread and the Raft core tell each other.
+/// State shared between the backup thread and the Raft core.
 #[derive(Default)]
 pub(crate) struct BackupScheduler {
     state: Mutex<State>,
@@ -43,7 +43,7 @@ pub(crate) struct BackupScheduler {
 struct State {
     plan: Option<BackupPlan>,
     is_leader: bool,
-    /// Of this node's group.
+    /// The slots of this node's group.
     slots: SlotRange,
     request: Option<SnapshotRequest>,
     info: BackupInfo,
@@ -55,11 +55,11 @@ struct State {
 struct Job {
     plan: BackupPlan,
     slots: SlotRange,
-    /// A group that a split has made elects its leader after it has got its slots.
+    /// A change of this wakes the thread, because a new group elects its leader only after it has its slots.
     leads_group: bool,
 }
 
-/// The last period whose backup was left to another node, and when this node makes it after all. Unix seconds.
+/// The last period whose backup was left to another node, and when this node takes over. Unix seconds.
 #[derive(Default)]
 struct Deferred {
     period_s: u64,
@@ -76,7 +76,7 @@ impl BackupScheduler {
         }
     }
 
-    /// Raft core: whether this node leads, and its group's slots. Answers who waits for its data.
+    /// Raft core: updates the leadership and the group's slots. Returns the pending snapshot request, if any.
     pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
@@ -90,7 +90,7 @@ impl BackupScheduler {
         state.request.take()
     }
 
-    /// `None`: no backups are made.
+    /// The status for `INFO`. `None` if backups are off.
     pub fn info(&self) -> Option<BackupInfo> {
         let state = self.state.lock();
         state.plan.as_ref().map(|plan| BackupInfo {
@@ -99,17 +99,17 @@ impl BackupScheduler {
         })
     }
 
-    /// The node has stopped.
+    /// Stops the thread, when the node has stopped.
     pub fn end(&self) {
         let mut state = self.state.lock();
         (state.has_ended, state.request) = (true, None);
         self.changed.notify_all();
     }
 
-    /// Begins to make backups, if any are to be made.
+    /// Starts the thread, if backups are configured.
     ///
     /// # Errors
-    /// The system has no thread.
+    /// The thread cannot be spawned.
     pub fn spawn(self: &Arc<Self>) -> std::io::Result<()> {
         if self.state.lock().plan.is_none() {
             return Ok(());
@@ -130,7 +130,7 @@ impl BackupScheduler {
                 // The group was split: start over.
                 Err(_) if state.slots != job.slots => Duration::ZERO,
                 Ok(pause) => pause,
-                // The node ends: nothing is wrong.
+                // The node is stopping, so this is not a failure.
                 Err(_) if state.has_ended => return,
                 // The cluster is still forming.
                 Err(error) if error.contains(NOTHING_APPLIED) || error == FORMING => {
@@ -148,7 +148,7 @@ impl BackupScheduler {
         }
     }
 
-    /// Waits so long, or until the job is another one. `None`: the node ends.
+    /// Waits for `pause`, or until the job changes. `None` if the node is stopping or backups are off.
     fn await_time(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
         let started = Instant::now();
         let mut state = self.state.lock();
@@ -170,7 +170,7 @@ impl BackupScheduler {
         }
     }
 
-    /// Makes a backup if one is due. Answers after how long to look again.
+    /// Makes a backup if one is due. Returns the time until the next check.
     fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
         let Job { plan, slots, .. } = job;
         let root = Location::parse(&plan.destination)?;
@@ -186,7 +186,7 @@ impl BackupScheduler {
         }
         if deferred.period_s != start_s {
             let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
-            // Not all others at once.
+            // Jitter, so that the followers do not all take over at once.
             let wait_s = delay_s / 2 + rand::random::<u64>() % (delay_s / 2 + 1);
             (deferred.period_s, deferred.until_s) = (start_s, now_s + wait_s);
         }

@@ -1,4 +1,4 @@
-//! The two sources of requests on a core: client connections and in-process calls.
+//! A core's two front ends ("fronts"), which supply its requests: client connections and in-process calls.
 //!
 //! One bit of a client id says which front owns it, so routing a reply costs one test. Both fronts open and
 //! close together: on shutdown neither accepts new work, and each drains what is in flight.
@@ -21,9 +21,9 @@ use super::node_state::NodeState;
 pub(crate) struct Fronts {
     pub connections: Connections,
     pub calls: CallSlots,
-    /// On the Raft core. It is dropped last, when every call has been answered.
+    /// Only on the Raft core. It is dropped last, after every call has its reply.
     pub publisher: Option<Publisher>,
-    /// Told of this core's first tick.
+    /// Notified on this core's first tick.
     pub starting: Option<Arc<Lifecycle>>,
 }
 
@@ -95,7 +95,7 @@ impl Clients for Fronts {
     fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
         match id & CALL {
             0 => self.connections.push_target(id, bytes),
-            // Calls take replies alone.
+            // In-process calls receive no push messages.
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use crate::error::Fatal;
 use crate::inprocess::Error;
 use crate::sync::{Mutex, block_on, unpoisoned};
 
-/// How far a node has come.
+/// A node's start and stop state.
 #[derive(Default)]
 pub(crate) struct Lifecycle {
     state: Mutex<State>,
@@ -17,26 +17,26 @@ pub(crate) struct Lifecycle {
 
 #[derive(Default)]
 struct State {
-    /// Cores that have made a turn.
+    /// Cores that have completed their first iteration.
     cores_started: usize,
-    /// How it ended, or the error's text.
+    /// The node's result once it has stopped, with any error as text.
     ended: Option<Result<(), String>>,
-    /// Who waits for the end, by a number each.
+    /// The wakers of pending [`Ending`] futures, by their numbers.
     waiting: Vec<(u64, Waker)>,
     waiting_next: u64,
 }
 
 impl Lifecycle {
-    /// A core has made its first turn.
+    /// Records that a core has completed its first iteration.
     pub fn core_started(&self) {
         self.state.lock().cores_started += 1;
         self.changed.notify_all();
     }
 
-    /// Waits until `cores` cores have begun.
+    /// Waits until `cores` cores have started.
     ///
     /// # Errors
-    /// The node has ended instead.
+    /// The node stopped first.
     pub fn wait_started(&self, cores: usize) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         loop {
@@ -51,7 +51,7 @@ impl Lifecycle {
         }
     }
 
-    /// The node has ended.
+    /// Records that the node has stopped, and wakes all waiters.
     pub fn end(&self, result: Result<(), String>) {
         let mut state = self.state.lock();
         state.ended = Some(result);
@@ -61,21 +61,21 @@ impl Lifecycle {
         waiting.into_iter().for_each(|(_, waker)| waker.wake());
     }
 
-    /// How the node ended, if it has.
+    /// The node's result, if it has stopped.
     pub fn ended(&self) -> Option<Result<(), Error>> {
         let ended = self.state.lock().ended.clone();
         ended.map(|result| result.map_err(Error::Stopped))
     }
 }
 
-/// A node's end: resolves once it has stopped, all its threads joined and its files closed. A
-/// future of any executor, or [waited for](Ending::wait) by a thread.
+/// A future that resolves once the node has stopped, joined its threads and closed its files. It works with any
+/// executor, or a thread can [block on it](Ending::wait).
 ///
 /// # Errors
-/// [`Error::Stopped`] with the reason, where the node has failed.
+/// [`Error::Stopped`] with the reason, if the node failed.
 ///
 /// # Cancel safety
-/// Dropping it changes nothing for the node.
+/// Dropping the future does not affect the node.
 pub struct Ending {
     lifecycle: Arc<Lifecycle>,
     number: Option<u64>,
@@ -89,7 +89,7 @@ impl Ending {
         }
     }
 
-    /// Waits for it on this thread.
+    /// Blocks this thread until the node has stopped.
     ///
     /// # Errors
     /// See [`Ending`].

@@ -1,5 +1,5 @@
-//! Node assembly: starts the cores, their fronts and the background threads, for the server binary
-//! and for embedding applications alike.
+//! Node assembly: starts the cores, their front ends and the background threads, for both the server binary and
+//! embedding applications.
 //!
 //! Invariants
 //! - Other threads read the node's state only from snapshots that the Raft core publishes.

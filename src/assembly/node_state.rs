@@ -15,19 +15,19 @@ use crate::sync::Mutex;
 use super::backup_scheduler::BackupScheduler;
 use super::replicaof_thread::ReplicaofState;
 
-/// How the Raft core saw the cluster last.
+/// The Raft core's latest view of the node and the cluster.
 pub(crate) struct NodeState {
     is_leader: AtomicBool,
     is_loading: AtomicBool,
-    /// Its group's slots, and whether it is going to a new group.
+    /// The group's slots, and whether this node is moving to a new group.
     slots: Mutex<(SlotRange, bool)>,
     view: Mutex<ClusterView>,
     pub replicaof: Arc<ReplicaofState>,
     pub backups: Arc<BackupScheduler>,
-    /// The clients' connections.
+    /// Connection state shared by all cores.
     pub connections: SharedClients,
     users: Mutex<Arc<Users>>,
-    /// To be woken when there is another view.
+    /// Woken when the next view is published.
     watchers: Mutex<Vec<Waker>>,
 }
 
@@ -94,7 +94,7 @@ impl NodeState {
         self.backups.configure(config);
     }
 
-    /// Wakes `waker` once there is another view, or the node has stopped.
+    /// Wakes `waker` when the next view is published, or the node stops.
     pub fn wake_at_next(&self, waker: &Waker) {
         let mut watchers = self.watchers.lock();
         if !watchers.iter().any(|other| other.will_wake(waker)) {
@@ -103,12 +103,12 @@ impl NodeState {
     }
 
     fn wake(&self) {
-        // A waker may do anything: it is called without the lock.
+        // A waker can run arbitrary code, so call it without the lock.
         let watchers = std::mem::take(&mut *self.watchers.lock());
         watchers.into_iter().for_each(Waker::wake);
     }
 
-    /// The node has stopped.
+    /// Marks the node as down, stops the background threads and wakes all watchers.
     pub fn end(&self) {
         let mut view = self.view.lock();
         (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);

@@ -5,14 +5,14 @@ use crate::layout::Layout;
 use crate::limits::CORES_MAX;
 use crate::rt::{cgroup, cpus};
 
-/// The layout of a server, and the CPU of each core. It is pinned where CPUs are listed, or it takes all
-/// there are: of several nodes on a machine with fewer cores each, all would take the same.
+/// The layout of a server, and the CPU of each core. Cores are pinned only if CPUs are listed or the node uses all of
+/// them; otherwise several nodes on one machine would pin to the same CPUs.
 pub fn of_server(config: &Config) -> (Layout, Vec<usize>) {
     on_host(config, &cpus::allowed(), cgroup::cpu_quota())
 }
 
-/// The same for an embedded node. It is pinned only where CPUs are listed: an application's own threads run
-/// beside it.
+/// Like [`of_server`], for an embedded node. Cores are pinned only if CPUs are listed, because the application's
+/// threads share the machine.
 pub fn of_embedded(config: &Config) -> (Layout, Vec<usize>) {
     let cores = config.cores().unwrap_or(1).max(1);
     let mut cpus = config.core_list();
@@ -28,7 +28,7 @@ fn on_host(config: &Config, allowed: &[usize], quota: Option<f64>) -> (Layout, V
     // Rounded down: when one core overruns the quota, the kernel throttles all of them.
     let usable = quota.map_or(CORES_MAX, |cpus| cpus as usize);
     let cores = config.cores().unwrap_or(match usable.min(allowed.len()) {
-        // The kernel, the other threads and local clients need the other one.
+        // Leave the second CPU to the kernel, the other threads and local clients.
         2 => 1,
         cpus => cpus.clamp(1, CORES_MAX),
     });

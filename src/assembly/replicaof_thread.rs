@@ -14,7 +14,7 @@ use crate::resp_client::Endpoint;
 use crate::sync::{Mutex, unpoisoned};
 use crate::tls::{self, ClientIdentity};
 
-/// What the thread and the Raft core tell each other.
+/// State shared between the replication thread and the Raft core.
 #[derive(Default)]
 pub(crate) struct ReplicaofState {
     state: Mutex<State>,
@@ -32,7 +32,7 @@ struct State {
 }
 
 impl ReplicaofState {
-    /// Raft core: whether this node leads, and what the catalog says.
+    /// Raft core: updates the leadership, the source and the cluster version.
     pub fn update(&self, is_leader: bool, source: Option<&Source>, cluster_version: u16) {
         let mut state = self.state.lock();
         state.cluster_version = cluster_version;
@@ -51,25 +51,25 @@ impl ReplicaofState {
         self.state.lock().report.clone()
     }
 
-    /// The node has stopped.
+    /// Stops the thread, when the node has stopped.
     pub fn end(&self) {
         self.state.lock().has_ended = true;
         self.changed.notify_all();
     }
 }
 
-/// The thread's view.
+/// The replication thread's handle to the node.
 pub(crate) struct ReplicaofThread {
     pub replicaof: Arc<ReplicaofState>,
-    /// By which it writes.
+    /// The queue through which batches are logged.
     pub queue: Arc<CallQueue>,
 }
 
 impl ReplicaofThread {
-    /// Begins to wait for something to follow.
+    /// Starts the thread, which idles until there is a source.
     ///
     /// # Errors
-    /// The system has no thread.
+    /// The thread cannot be spawned.
     pub fn spawn(self) -> std::io::Result<()> {
         let thread = std::thread::Builder::new().name("follow".into());
         thread.spawn(move || run_replication(&self)).map(drop)
@@ -112,7 +112,7 @@ impl Cluster for ReplicaofThread {
     }
 
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
-        // Connecting would quote it, with any password in it.
+        // A connection error would quote the host, including any password in it.
         if crate::config::redact(&source.host) != source.host {
             return Err("REPLICAOF takes a host, not a URL; set masterauth for a password".into());
         }

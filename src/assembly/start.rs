@@ -1,4 +1,4 @@
-//! Starts the cores with their fronts, and the REPLICAOF and backup threads.
+//! Starts the cores with their front ends, and the `REPLICAOF` and backup threads.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -20,19 +20,19 @@ use super::lifecycle::Lifecycle;
 use super::node_state::NodeState;
 use super::replicaof_thread::ReplicaofThread;
 
-/// What a node is made of.
+/// The inputs for starting a node.
 pub struct Parts {
     pub config: Config,
     pub layout: Layout,
-    /// The CPU of each core; empty: none is pinned.
+    /// The CPU of each core. Empty disables pinning.
     pub cpus: Vec<usize>,
     /// Where clients connect.
     pub listening: Listening,
-    /// Who is told when it serves and when it stops, where the process is there for nothing else.
+    /// Notified when the node is ready and when it stops. For a process that runs only this node.
     pub service: Option<Arc<Service>>,
 }
 
-/// A node that was started, for whoever sees to its end.
+/// A started node, held by the thread that waits for it to stop.
 pub struct Running {
     running: node::Running,
     queues: Vec<Arc<CallQueue>>,
@@ -40,7 +40,7 @@ pub struct Running {
     node_state: Arc<NodeState>,
 }
 
-/// What other threads hold of a running node. Dropping it asks the node to stop.
+/// Other threads' handle to a running node. Dropping it requests a stop.
 pub(crate) struct Handle {
     /// By core.
     pub queues: Vec<Arc<CallQueue>>,
@@ -68,11 +68,11 @@ impl Drop for Handle {
     }
 }
 
-/// Starts a node. The handle takes calls at once; they are answered when the node serves.
+/// Starts a node. The handle accepts calls at once; they complete when the node is ready.
 ///
 /// # Errors
-/// When the directory cannot be used, or the process has no descriptors or threads left.
-/// Everything else ends the node, and [`Running::wait`] says so.
+/// The directory cannot be used, or the process is out of descriptors or threads. Any later failure stops the node and
+/// is returned by [`Running::wait`].
 pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
     let Parts {
         mut config,
@@ -95,7 +95,7 @@ pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
         let node_state = node_state.clone();
         let (limits, shared) = (Limits::of(&config), node_state.connections.clone());
         move |core: usize| {
-            // Raft's own core leaves connections to the others.
+            // A dedicated Raft core accepts no connections.
             let listeners = match layout.shard_on(core) {
                 Some(_) => {
                     let all = serving.iter().map(|core| handoffs[*core].clone());
@@ -170,8 +170,8 @@ fn fit_clients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
 }
 
 impl Running {
-    /// Waits until the node has stopped: on request cleanly, or because a core failed. Whoever waits
-    /// for a call, or for [`Node::ended`](crate::Node::ended), is told then.
+    /// Waits until the node has stopped, on request or because a core failed. Then wakes all pending calls and
+    /// [`Node::ended`](crate::Node::ended).
     ///
     /// # Errors
     /// The first error of a core.

@@ -22,11 +22,11 @@ use super::file::Target;
 use super::transport::Transport;
 use super::{Listing, S3};
 
-/// How often a request is tried again that failed for no reason of its own, and how long.
+/// The retry limits for transient request failures.
 const RETRIES: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long nothing may come of a file that is read.
+/// The idle timeout of a download.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bytes of every part but the last: Cloudflare R2 demands equal parts. One part is held in memory, and the length of a
@@ -40,15 +40,15 @@ const BLOCK_BYTES: usize = 1 << 20;
 pub struct Bucket {
     name: String,
     store: AmazonS3,
-    /// The thread that asks lends itself to the library.
+    /// Driven by the calling thread.
     runtime: Runtime,
 }
 
 impl Bucket {
-    /// A bucket by its name. Nobody is asked yet.
+    /// Creates a client for the bucket, without sending a request.
     ///
     /// # Errors
-    /// What the environment says makes no sense.
+    /// The name is empty, or the environment's settings are invalid.
     pub fn open(name: &str) -> Result<Arc<Bucket>, String> {
         let named = |error: &dyn std::fmt::Display| format!("{S3}{name}: {error}");
         if name.is_empty() {
@@ -78,7 +78,7 @@ impl Bucket {
         format!("{S3}{}/{}", self.name, key(folder, name))
     }
 
-    /// What lies in a folder itself.
+    /// Lists a folder's direct children.
     pub fn list(&self, folder: &str) -> Result<Listing, String> {
         let mut files = self.list_prefix(&key(folder, ""))?;
         if let Some(legacy) = legacy_key(folder, "") {
@@ -160,7 +160,7 @@ fn key(folder: &str, name: &str) -> Key {
     parts.collect()
 }
 
-/// The key that release 1286908 used, if it is another.
+/// The key that release 1286908 used, if it differs.
 fn legacy_key(folder: &str, name: &str) -> Option<Key> {
     Some(Key::from(format!("{folder}/{name}"))).filter(|legacy| *legacy != key(folder, name))
 }
@@ -169,7 +169,7 @@ fn new_part() -> PutPayloadMut {
     PutPayloadMut::new().with_block_size(BLOCK_BYTES)
 }
 
-/// A file that is read. Where the connection breaks, the library goes on behind what came.
+/// A streaming download. The library resumes it if the connection breaks.
 pub struct Download {
     bucket: Arc<Bucket>,
     stream: BoxStream<'static, object_store::Result<Bytes>>,
@@ -192,7 +192,7 @@ impl Read for Download {
     }
 }
 
-/// A file that is written, part by part. It is there once it is finished.
+/// A multipart upload. The object appears only once it is finished.
 pub struct Upload {
     bucket: Arc<Bucket>,
     upload: Box<dyn MultipartUpload>,
@@ -225,7 +225,7 @@ impl Write for Upload {
         Ok(count)
     }
 
-    /// A part that is not full cannot be sent, but as the last one.
+    /// Does nothing: only the last part may be short.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Target for Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         if !self.is_finished {
-            // Where nobody hears it, the bucket's own rules remove what broke off.
+            // If the abort fails, cleanup is left to the bucket's lifecycle rules.
             let _ = self.bucket.runtime.block_on(self.upload.abort());
         }
     }

@@ -7,10 +7,10 @@ use crate::rdb::{FileReader, Item, RdbError};
 
 use super::file::Target;
 
-/// How an error of [`copy`] begins that is the target's, and not the server's.
+/// The prefix of [`copy`] errors caused by the target rather than the server.
 pub const WRITE_FAILED: &str = "write failed";
 
-/// What was written.
+/// The amount of data copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Copied {
     pub keys: u64,
@@ -23,14 +23,13 @@ impl fmt::Display for Copied {
     }
 }
 
-/// Hands on what is read.
+/// A reader that also writes its data to a target.
 struct TeeReader<R> {
     from: R,
     target: Box<dyn Target>,
-    /// Bytes that were read last. They may end behind the file.
+    /// The bytes of the last read, not yet written. They may extend past the end of the RDB file.
     last: Vec<u8>,
     written_bytes: u64,
-    /// Why the target takes no more.
     write_error: Option<io::Error>,
 }
 
@@ -43,7 +42,7 @@ impl<R: Read> TeeReader<R> {
 }
 
 impl<R: Read> Read for TeeReader<R> {
-    /// Whoever asks for more has not seen the end: all that came before belongs to the file.
+    /// Another read means that the parser has not reached the end, so all earlier bytes belong to the file.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Err(error) = self.write_last(self.last.len()) {
             self.write_error = Some(error);
@@ -56,10 +55,10 @@ impl<R: Read> Read for TeeReader<R> {
     }
 }
 
-/// Copies the file that `from` begins with. `on_item` gets every item, with the keys and bytes before it.
+/// Copies the RDB file at the start of `from`. Calls `on_item` with each item and the totals before it.
 ///
 /// # Errors
-/// Which of the two sides failed, and why.
+/// A message that says whether the source or the target failed.
 pub fn copy(
     from: impl Read,
     target: Box<dyn Target>,

@@ -6,30 +6,30 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// What the name of a file ends with that is not whole yet.
+/// The suffix of an unfinished file.
 pub const PARTIAL: &str = ".partial";
 
-/// Why a file cannot be begun.
+/// The error for a file that another writer has locked.
 pub const BUSY: &str = "another process is writing this file";
 
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Where a file is written to. Dropped before it is finished, nothing is left of it.
+/// A file being written. Dropping it before it is finished discards it.
 pub trait Target: Write {
-    /// All was written: it gets its name, and is there after a crash.
+    /// Makes the file durable under its final name.
     fn finish(&mut self) -> io::Result<()>;
 }
 
 /// Who may read a new local file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Whoever the umask allows.
+    /// As the umask allows.
     Default,
     /// Its owner only: it holds password hashes.
     Owner,
 }
 
-/// A file of this machine.
+/// A file on the local file system.
 pub struct LocalFile {
     file: BufWriter<File>,
     path: PathBuf,
@@ -37,7 +37,7 @@ pub struct LocalFile {
 }
 
 impl LocalFile {
-    /// Begins one, in a folder that is made where there is none.
+    /// Creates the partial file, and its folder if necessary.
     pub fn create(path: &Path, access: Access) -> io::Result<LocalFile> {
         fs::create_dir_all(folder(path))?;
         let mode = match access {
@@ -49,7 +49,7 @@ impl LocalFile {
         if File::open(partial(path)).is_ok_and(|file| is_locked(&file)) {
             return Err(io::Error::other(BUSY));
         }
-        // It would keep its own mode. If it cannot be removed, creating fails.
+        // A leftover would keep its old mode. If it cannot be removed, creation fails below.
         let _ = fs::remove_file(partial(path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(mode);
@@ -64,7 +64,7 @@ impl LocalFile {
         })
     }
 
-    /// Whether the partial name is still this file's: not every file system has locks.
+    /// Whether the partial path still refers to this file. Not every file system supports locks.
     fn owns_partial_path(&self) -> bool {
         let (opened, named) = (
             self.file.get_ref().metadata(),

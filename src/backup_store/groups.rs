@@ -29,7 +29,7 @@ const FOLDER_PREFIX: &str = "slots-";
 /// The inverse of a [`SlotRange`]'s `Display`.
 ///
 /// # Errors
-/// It is no range of slots.
+/// The text is not a valid slot range.
 pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
     let parse = || {
         let text = str::from_utf8(text).ok()?;
@@ -46,7 +46,7 @@ pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
 /// The slots that are in none of the ranges.
 ///
 /// # Errors
-/// Some slots that are in two of them.
+/// A range of slots in which two of the ranges overlap.
 pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| range.start);
@@ -87,7 +87,7 @@ struct BackupFile {
 }
 
 impl BackupFile {
-    /// Greater for a later one. Within one second, the smaller range is the later one.
+    /// A chronological sort key. Within one second, the smaller range is the later backup.
     fn age_order(&self) -> (&str, Reverse<usize>) {
         (&self.name, Reverse(self.slots.count()))
     }
@@ -109,12 +109,12 @@ impl BackupFile {
 pub struct Newest {
     /// Files with the slots to take from them, in slot order.
     pub parts: Vec<(PathBuf, SlotRange)>,
-    /// Those that were skipped because they are dated in the future.
+    /// Backups skipped because they are dated in the future.
     pub future: Vec<PathBuf>,
 }
 
 impl Location {
-    /// Where the backups of the group with these slots are.
+    /// The backup location of the group with these slots.
     pub fn of_group(&self, slots: SlotRange) -> Location {
         let name = format!("{FOLDER_PREFIX}{slots}");
         match self {
@@ -309,7 +309,7 @@ mod tests {
             );
         }
         assert!(future.exists() && !old[2].parent().unwrap().exists());
-        // Another group's retention is its own.
+        // Pruning one group does not affect another.
         location.prune(range("0-99"), 1, &name(5)).unwrap();
         let count = |slots| location.of_group(range(slots)).backups().unwrap().len();
         assert_eq!(["0-99", "100-199"].map(count), [1, 2]);

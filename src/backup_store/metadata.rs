@@ -1,11 +1,11 @@
-//! What a backup holds besides keys and functions. These are auxiliary RDB fields, which Redis and Valkey skip.
+//! Users and settings in a backup. These are auxiliary RDB fields, which Redis and Valkey skip.
 //!
 //! | field | value | one for each |
 //! |---|---|---|
 //! | `quorate-user` | name, a space, and the rules as `ACL LIST` shows them, with password hashes | user |
 //! | `quorate-setting` | name, a space, and the value as `CONFIG GET` shows it | cluster-wide setting |
 //!
-//! They may stand anywhere in the file. `SYNC` never sends them: a scheduled backup reads them from its checkpoint, and
+//! They may appear anywhere in the file. `SYNC` never sends them: a scheduled backup reads them from its checkpoint, and
 //! `quorate backup` asks with `ACL LIST` and `CONFIG GET`, so the usual permissions apply.
 
 use std::io;
@@ -34,7 +34,7 @@ fn split(line: &[u8]) -> Pair {
 }
 
 impl Metadata {
-    /// Picks them out of a file's auxiliary fields.
+    /// Extracts the metadata from a file's auxiliary fields.
     pub fn from_fields(fields: &[Pair]) -> Metadata {
         let all = |wanted: &[u8]| {
             let found = fields.iter().filter(|(name, _)| name == wanted);

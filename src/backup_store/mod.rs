@@ -14,11 +14,11 @@
 //! Invariants
 //! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
 //! - Only older backups are removed, and the remains of attempts that failed before them.
-//! - A backup is removed only when each of its slots is in as many newer backups as are to be kept.
+//! - A backup is removed only when each of its slots is in the configured number of newer backups.
 //! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
 //! - Every call blocks, so nothing here runs on a serving core.
 //!
-//! Not done here: scheduling (`assembly/backup_scheduler.rs`, or whoever runs `quorate backup`).
+//! Scheduling is left to `assembly/backup_scheduler.rs`, or to the caller of `quorate backup`.
 
 mod bucket;
 mod copy;
@@ -50,39 +50,39 @@ pub use groups::{
 pub use metadata::Metadata;
 pub use output::Output;
 
-/// What the name of a bucket begins with.
+/// The URL scheme of a bucket.
 const S3: &str = "s3://";
 
 const NAME_PREFIX: &str = "quorate-";
 const NAME_SUFFIX: &str = ".rdb";
 
-/// Seconds for which a backup looks for a free name.
+/// Attempts to find an unused name, one per second.
 const NAME_ATTEMPTS: usize = 30;
 
-/// The files and subfolders of a folder, with their bytes.
+/// The files and subfolders of a folder, with their sizes.
 type Listing = BTreeMap<String, u64>;
 
-/// A backup that is there.
+/// An existing backup.
 pub struct StoredBackup {
-    /// When it began, Unix time in seconds.
+    /// The start time, in Unix seconds.
     pub started_s: u64,
     pub bytes: u64,
 }
 
 impl StoredBackup {
-    /// Whether a wrong clock has dated it, or `now_s` is wrong.
+    /// Whether it is dated after `now_s` by more than the allowed clock skew.
     pub fn is_future(&self, now_s: u64) -> bool {
         self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
     }
 }
 
-/// A folder, or what lies in a bucket under one name.
+/// A local folder, or a key prefix in a bucket.
 pub enum Location {
     Folder(PathBuf),
     Bucket(Arc<Bucket>, String),
 }
 
-/// Whether a path leads into a bucket.
+/// Whether `path` is an S3 URL.
 pub fn is_remote(path: &Path) -> bool {
     path.to_str().is_some_and(|path| path.starts_with(S3))
 }
@@ -109,10 +109,10 @@ fn reject_credentials(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a file from its beginning, wherever it is.
+/// Opens a local or remote file for reading.
 ///
 /// # Errors
-/// It is not there, or may not be read.
+/// The file is missing or unreadable.
 pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
     if let Some(path) = path.to_str().filter(|path| path.starts_with(S3))
         && let (Location::Bucket(bucket, folder), name) = Location::of_file(path)?
@@ -123,7 +123,7 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
     Ok(Box::new(file))
 }
 
-/// What a backup is called that began then (Unix time in seconds): names sort as times do.
+/// The file name of a backup started at this Unix time. Names sort chronologically.
 pub fn name(started_s: u64) -> String {
     format!("{NAME_PREFIX}{}{NAME_SUFFIX}", date(started_s))
 }
@@ -144,7 +144,7 @@ impl Location {
     /// A folder, or `s3://bucket/folder`.
     ///
     /// # Errors
-    /// The URL holds credentials, or the environment does not say how to get into the bucket.
+    /// The URL holds credentials, or the environment's S3 settings are invalid.
     pub fn parse(text: &str) -> Result<Location, String> {
         reject_credentials(text)?;
         let Some(rest) = text.strip_prefix(S3) else {
@@ -154,7 +154,7 @@ impl Location {
         Ok(Location::Bucket(Bucket::open(bucket)?, folder.into()))
     }
 
-    /// Where a file lies, and what it is called there.
+    /// Splits a path into its location and file name.
     ///
     /// # Errors
     /// As [`Location::parse`], or the path names no file.
@@ -174,7 +174,7 @@ impl Location {
         Ok((Location::parse(folder)?, name.into()))
     }
 
-    /// A file's whole path.
+    /// The full path of file `name`.
     pub fn path(&self, name: &str) -> PathBuf {
         match self {
             Location::Folder(folder) => folder.join(name),
@@ -182,10 +182,10 @@ impl Location {
         }
     }
 
-    /// The backups that are there, the oldest first.
+    /// Lists the backups, oldest first.
     ///
     /// # Errors
-    /// The place cannot be looked at.
+    /// The location cannot be listed.
     pub fn backups(&self) -> Result<Vec<String>, String> {
         let names = self.list()?.into_keys();
         Ok(names.filter(|name| is_backup(name)).collect())
@@ -194,7 +194,7 @@ impl Location {
     /// The backups whose names are dates, the oldest first.
     ///
     /// # Errors
-    /// The place cannot be looked at.
+    /// The location cannot be listed.
     pub fn dated(&self) -> Result<Vec<StoredBackup>, String> {
         let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
             let started_s = parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)?;
@@ -233,7 +233,7 @@ impl Location {
         })
     }
 
-    /// Starts a backup under a name that no other has, and returns that name. Waits for the next second if need be.
+    /// Starts a backup under a unique name, and returns that name. Waits for the next second if necessary.
     ///
     /// # Errors
     /// It cannot be created.
@@ -257,21 +257,21 @@ impl Location {
         ))
     }
 
-    /// Writes the RDB file that comes as a backup.
+    /// Stores the RDB stream `from` as a backup.
     ///
     /// # Errors
-    /// What went wrong, in one line. A file that had the name before stays then.
+    /// A one-line message. An existing file of that name is left unchanged.
     pub fn write(&self, name: &str, from: impl Read) -> Result<Copied, String> {
         let target = self.create(name, Access::Owner);
         let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
         copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
     }
 
-    /// Leaves the newest `count` backups up to the one just `latest`, and all else that is there. Those with later
-    /// dates do not count.
+    /// Deletes all but the newest `count` backups up to `latest`, and older partial files. Backups with later dates and
+    /// unrelated files are ignored.
     ///
     /// # Errors
-    /// One cannot be removed.
+    /// A file cannot be deleted.
     fn retain_newest(&self, count: usize, latest: &str) -> Result<(), String> {
         let mut backups = self.backups()?;
         backups.retain(|name| name.as_str() <= latest);
@@ -292,7 +292,7 @@ impl Location {
         expired.try_for_each(|name| self.remove(name))
     }
 
-    /// Another node that shares the location may have been first.
+    /// A missing file is not an error: another node that shares the location may have deleted it.
     fn remove(&self, name: &str) -> Result<(), String> {
         match self {
             Location::Folder(folder) => match fs::remove_file(folder.join(name)) {

@@ -1,5 +1,5 @@
-//! Where an export goes: a file, an object in a bucket, standard output, a pipe or a device; compressed if its name
-//! says so.
+//! The destination of an export: a file, a bucket object, standard output, a pipe or a device. A `.gz` or `.zst` suffix
+//! enables compression.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write, stdout};
@@ -13,7 +13,7 @@ use super::file::{Access, Target};
 /// Names of standard output.
 const STDOUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
-/// Directories whose entries are open descriptors, also where they lead to regular files.
+/// Directories whose entries are open descriptors, even if they resolve to regular files.
 const DESCRIPTORS: [&str; 2] = ["/dev/fd/", "/proc/self/fd/"];
 
 /// An open output.

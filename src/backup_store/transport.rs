@@ -27,7 +27,7 @@ use crate::tls;
 /// How long a request may take until its response begins. A whole part is uploaded in that time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The variable in which AWS' own tools take a file of trusted authorities.
+/// The variable that names a CA bundle, as in the AWS tools.
 const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
 
 /// Opens a connection for each request: the runtime runs only during a call, so it would not notice that an idle one
@@ -39,7 +39,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Reads the trusted authorities. Blocks.
+    /// Loads the trusted CA certificates. Blocks.
     pub fn from_env() -> Transport {
         let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
         Transport {
@@ -61,7 +61,7 @@ impl Transport {
     }
 }
 
-/// Whether a host is one from which an instance or container gets its credentials. A proxy would get its own.
+/// Whether `host` is a link-local credentials endpoint. Through a proxy it would return the proxy's credentials.
 fn is_instance_local(host: &str) -> bool {
     let is_ec2 = |address: Ipv6Addr| address.segments()[..2] == [0xfd00, 0xec2];
     match host.trim_matches(['[', ']']).parse() {

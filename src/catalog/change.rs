@@ -1,14 +1,13 @@
-//! Changes of the catalog as bytes: what the log holds. A checkpoint's image is the change that
-//! makes the whole catalog out of an empty one.
+//! The log encoding of catalog changes. A checkpoint image is the change that builds the catalog from an empty one.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 1 | version of this layout, 1 |
-//! | 1 | 1 where it counts only while the catalog has not begun, else 0 |
+//! | 1 | 1 if the change applies only to an uninitialized catalog, else 0 |
 //! | .. | rows to the end |
 //!
-//! A row is the number of its table (1 byte), 1 where it is put or 0 where it is removed, its name
-//! and, where it is put, its value; each of the two behind its length (4 bytes, little-endian).
+//! A row is its table number (1 byte), 1 for a put or 0 for a removal, its name and, for a put, its value. Name and
+//! value are length-prefixed (4 bytes, little-endian).
 
 use crate::value::{ImageError, ImageReader};
 
@@ -22,8 +21,7 @@ const PUT: u8 = 1;
 /// Rows to be written, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Change {
-    /// It counts only while the catalog has not begun: who proposes it may not have run all that is
-    /// in the log.
+    /// The change applies only to an uninitialized catalog, since its proposer may not have applied the entire log.
     pub is_initial: bool,
     pub rows: Vec<Row>,
 }
@@ -69,7 +67,7 @@ impl Change {
         }
     }
 
-    /// Raises the cluster's version with it.
+    /// Also raises the cluster version.
     pub fn with_version(mut self, version: u16) -> Change {
         self.rows.push(Row {
             table: Table::Cluster,
@@ -112,7 +110,7 @@ impl Change {
     }
 
     /// # Errors
-    /// Where the bytes are of a layout that this build does not know, or were cut.
+    /// The layout is unknown to this build, or the bytes are truncated.
     pub fn from_bytes(bytes: &[u8]) -> Result<Change, String> {
         let mut reader = ImageReader::new(bytes);
         let (Ok(LAYOUT), Ok(is_initial @ 0..=1)) = (reader.byte(), reader.byte()) else {

@@ -1,7 +1,6 @@
-//! Which builds can read a data directory: a file in it, [`FILE`], holds the cluster's version in
-//! digits. It is read before all else, so that no build meets files of a layout that it does not
-//! know. A directory of release 1d47c92 gets the file when the cluster version rises to 2, or once its
-//! legacy log entries are purged.
+//! Guards a data directory against builds that cannot read it. [`FILE`] holds the cluster version in decimal and is
+//! read first, so no build opens files of an unknown format. A directory of release 1d47c92 gets the file when the
+//! cluster version rises to 2, or once its legacy log entries are purged.
 
 use std::fs;
 use std::io;
@@ -18,16 +17,16 @@ use super::version;
 /// Name of the file.
 pub const FILE: &str = "version";
 
-/// Name of the file in which `restore --slots` notes its slots, as `FIRST-LAST`.
+/// Name of the file in which `restore --slots` records its slots, as `FIRST-LAST`.
 pub const RESTORED_SLOTS_FILE: &str = "restored-slots";
 
-/// What lies in a directory that a node has used.
+/// The subdirectories that mark a data directory as used.
 const DATA: [&str; 3] = ["log", "meta", "checkpoint"];
 
-/// Checks that this build can read what lies in `directory`; writes the file where nothing does.
+/// Checks that this build can read `directory`, and writes the version file if the directory is new.
 ///
 /// # Errors
-/// `Fatal::Setup` with what to do where it cannot.
+/// `Fatal::Setup`, with advice, if this build is too old.
 pub fn check_or_init(directory: &Path) -> Result<(), Fatal> {
     let path = directory.join(FILE);
     let stored = match fs::read_to_string(&path) {
@@ -68,8 +67,8 @@ fn check_legacy(directory: &Path) -> Result<(), Fatal> {
     )))
 }
 
-/// Notes that the cluster's version has risen: older builds are kept out from here on. Durable when
-/// this returns. It never lowers the version, although a restart begins at that of its checkpoint. Blocks.
+/// Durably records a new cluster version, which locks out older builds. Never lowers the version, although a restart
+/// replays from its checkpoint's. Blocks.
 pub fn raise(directory: &Path, version: u16) -> io::Result<()> {
     let version = version.max(stored_version(directory).unwrap_or(version));
     replace_file(directory, FILE, format!("{version}\n").as_bytes())

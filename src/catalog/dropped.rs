@@ -1,7 +1,7 @@
-//! The writes of a source that did not arrive, since its last full sync began.
+//! Counts the source's writes that were dropped since its last full sync started.
 //!
 //! The row is empty if there are none. Otherwise its first line is the offset before the first of them, and each
-//! further line is a count and a reason with a blank between.
+//! further line is a count and a reason separated by a space.
 
 use std::fmt;
 

@@ -7,9 +7,9 @@
 //! | give, or abort | old | The decision: the first one counts. After an abort the old group serves the slots again. |
 //! | own | new | Once the old group has confirmed that it gave them. |
 //!
-//! | row, beside those of `owned_slots.rs` | value, in digits |
+//! | row, in addition to those of `owned_slots.rs` | value, in digits |
 //! |---|---|
-//! | `epoch` | that of the last split in this log |
+//! | `epoch` | the epoch of the last split in this log |
 //! | `undecided` | 1 until that split is decided |
 //! | `awaited`, `parent` | in the new group, until it owns them: the end of its slots, and the group that decides |
 //! | `given:GROUP` | 1 + the epoch of the split that has given slots to that group |
@@ -80,7 +80,7 @@ impl Catalog {
         self.generation
     }
 
-    /// The change that starts a generation, without the `missing` groups. `None` unless it is a later one.
+    /// The change that starts `generation` and records the `missing` groups. `None` unless the generation is newer.
     pub fn recovery_change(&self, generation: u32, missing: &[u16]) -> Option<Change> {
         let missing = missing
             .iter()
@@ -112,7 +112,7 @@ impl Catalog {
         })
     }
 
-    /// The split that has made this group, and the group that decides it, until this one owns its slots.
+    /// The split that created this group, and the parent group that decides it. `None` once this group owns its slots.
     pub fn awaited(&self) -> Option<(Handover, u16)> {
         let handover = Handover {
             group: self.slots().start,
@@ -153,7 +153,7 @@ impl Catalog {
         Some(self.number(&left_name(address.as_bytes())) as u16).filter(|group| *group > 0)
     }
 
-    /// What the split entry does. `None` if that would not leave slots on both sides.
+    /// The change that the split entry applies. `None` unless both sides would have slots.
     pub fn freeze_change(&self, handover: Handover) -> Option<Change> {
         let mut change = self.release_change(handover.group)?;
         change
@@ -162,7 +162,7 @@ impl Catalog {
         Some(change)
     }
 
-    /// What the fork entry does. `None` unless it follows the split entry.
+    /// The change that the fork entry applies. `None` unless it follows the split entry.
     pub fn fork_change(&self, handover: Handover) -> Option<Change> {
         (self.undecided() == Some(handover)).then(|| {
             change([
@@ -176,7 +176,7 @@ impl Catalog {
         })
     }
 
-    /// What gives the frozen slots to the nodes at `addresses`. `None` if that split is decided.
+    /// The change that gives the frozen slots to the nodes at `addresses`. `None` if the split is already decided.
     pub fn give_change<'a>(
         &self,
         handover: Handover,
@@ -187,7 +187,7 @@ impl Catalog {
             .then(|| change(left.chain([row(UNDECIDED, 0), handover.given_row()])))
     }
 
-    /// What takes the frozen slots back. `None` if that split is decided.
+    /// The change that takes the frozen slots back. `None` if the split is already decided.
     pub fn abort_change(&self, handover: Handover) -> Option<Change> {
         (self.undecided() == Some(handover)).then(|| {
             let slots = self.claimed_slots();
@@ -205,8 +205,8 @@ impl Catalog {
         })
     }
 
-    /// What has the new `group` serve its slots. `None` unless it is the one that waits for them: a log also holds the
-    /// splits that made its group's ancestors.
+    /// The change that lets the new `group` serve its slots. `None` unless that group is awaiting them: a log also
+    /// holds the splits that created the group's ancestors.
     pub fn own_change(&self, group: u16) -> Option<Change> {
         let (handover, _) = self.awaited().filter(|(one, _)| one.group == group)?;
         Some(change([
@@ -217,8 +217,8 @@ impl Catalog {
         ]))
     }
 
-    /// What cedes slots to a group that has them by a split which this log has lost. It ends an undecided split too.
-    /// `None` if this group claims none of them.
+    /// The change that cedes slots to a group that got them in a split which this log has lost. Also ends an undecided
+    /// split. `None` if this group claims none of the slots.
     pub fn cede_change(&self, handover: Handover) -> Option<Change> {
         let claimed = self.claimed_slots();
         let is_inside = claimed.start < handover.group && handover.group < claimed.end;
@@ -235,8 +235,8 @@ impl Catalog {
         })
     }
 
-    /// What makes a cluster of one group, as restored from a backup, the group `id` of a partitioned one. `None` if it is
-    /// partitioned already.
+    /// The change that turns a single-group cluster, restored from a backup, into group `id` of a partitioned one.
+    /// `None` if it is already partitioned.
     pub fn become_group_change(&self, id: u16) -> Option<Change> {
         (!self.is_partitioned() && id > 0).then(|| {
             change([

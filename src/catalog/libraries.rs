@@ -1,4 +1,4 @@
-//! Libraries of functions, by their names.
+//! Function libraries, keyed by name.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | .. | each: its name; 1 and its description, or 0; 1 byte of flags |
 //! | .. | the code |
 //!
-//! A name and a description stand behind their length (4 bytes, little-endian).
+//! Names and descriptions are length-prefixed (4 bytes, little-endian).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct Library<'c> {
 pub struct Function<'c> {
     pub name: &'c [u8],
     pub description: Option<&'c [u8]>,
-    /// As the script engine numbers them.
+    /// The script engine's flag bits.
     pub flags: u8,
 }
 
@@ -70,7 +70,7 @@ impl<'c> Library<'c> {
     }
 }
 
-/// Names of libraries by those of their functions.
+/// Maps each function name to its library's name.
 pub(super) type Owners = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
 impl Catalog {
@@ -92,8 +92,7 @@ impl Catalog {
         found.or_else(|| self.functions_like(name).next())
     }
 
-    /// The functions that have this name in another case, or in the same, with their libraries. None before
-    /// cluster version 2. O(n).
+    /// The functions that match `name` case-insensitively, with their libraries. Empty before cluster version 2. O(n).
     pub fn functions_like(&self, name: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
         let ignores_case = self.version >= version::SECOND;
         let all = self.owners.iter().filter(move |_| ignores_case);
@@ -114,7 +113,7 @@ impl Catalog {
 }
 
 impl Change {
-    /// Puts a library, whether there is one of this name or not.
+    /// Adds or replaces a library.
     pub fn put_library(&mut self, name: &[u8], library: &Library<'_>) {
         let row = Row::put(Table::Libraries, name, library.write());
         self.rows.push(row);

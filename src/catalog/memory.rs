@@ -1,18 +1,17 @@
-//! What the nodes say of their memory: the limit of each, its room for a script, and whether the leader found
-//! memory full.
+//! Memory rows: each node's `maxmemory` and script memory limit, and the leader's out-of-memory flag.
 //!
-//! A limit's row has the node's id as its name, 8 bytes little-endian, and the bytes in digits as its
-//! value. The row [`FULL`] is there while commands that need room are refused.
+//! A limit row's name is the node id (8 bytes, little-endian), and its value the byte count in decimal. The row
+//! [`FULL`] exists while commands that need memory are rejected.
 //!
-//! From cluster version 3 on, a node that has less room for a script than the default of `script-max-memory` has a
-//! second row of the same form, whose name begins with [`SCRIPT`].
+//! From cluster version 3 on, a node with less script memory than the default `script-max-memory` has a second such
+//! row, whose name is prefixed with [`SCRIPT`].
 
 use super::{Catalog, Change, Row, Table};
 
 const FULL: &[u8] = b"full";
 const SCRIPT: &[u8] = b"script";
 
-/// Whether a row is one of these.
+/// Whether this is a valid memory row.
 pub(super) fn is_known(name: &[u8], value: &[u8]) -> bool {
     limit_of(name, value).is_some()
         || script_limit_of(name, value).is_some()
@@ -43,31 +42,31 @@ impl Catalog {
         rows.filter_map(|(name, value)| limit_of(name, value))
     }
 
-    /// Bytes that the nodes have for a script, by their ids, where that is less than the default. O(nodes).
+    /// Script memory limits in bytes, by node id, for the nodes that are below the default. O(nodes).
     pub fn script_memory_limits(&self) -> impl Iterator<Item = (u64, u64)> {
         let rows = self.rows_of(Table::Memory);
         rows.filter_map(|(name, value)| script_limit_of(name, value))
     }
 
-    /// Whether the leader refuses what needs room.
+    /// Whether the leader rejects commands that need memory.
     pub fn is_memory_full(&self) -> bool {
         self.row(Table::Memory, FULL).is_some()
     }
 }
 
 impl Change {
-    /// `maxmemory` of a node is so many bytes from now on; 0: it has none.
+    /// Sets a node's `maxmemory`; 0 removes the limit.
     pub fn limit_memory(&mut self, node: u64, bytes: u64) {
         self.rows.push(limit_row(&node.to_le_bytes(), bytes));
     }
 
-    /// A node has so many bytes for a script from now on; 0: the default fits. Needs cluster version 3.
+    /// Sets a node's script memory limit; 0 restores the default. Needs cluster version 3.
     pub fn limit_script_memory(&mut self, node: u64, bytes: u64) {
         let name = [SCRIPT, &node.to_le_bytes()].concat();
         self.rows.push(limit_row(&name, bytes));
     }
 
-    /// Memory is full from now on, or is not any more.
+    /// Sets or clears the out-of-memory flag.
     pub fn set_memory_full(&mut self, is_full: bool) {
         self.rows.push(match is_full {
             true => Row::put(Table::Memory, FULL, Vec::new()),

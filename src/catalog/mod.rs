@@ -1,32 +1,28 @@
-//! The catalog: what is replicated and is no key.
+//! The catalog: replicated state other than keys.
 //!
-//! It holds the cluster's version, the settings of the whole cluster, scripts and libraries of
-//! functions, users, the slots of its group, and the server that is followed.
-//! Every shard has a copy. A mutation of the log changes it, at one position on every shard of every
-//! node, and whoever runs there reads it without asking anybody. A checkpoint has it as a record of its
-//! own, so that a node that starts, and one that receives a checkpoint, get it with the keys. The digests
-//! that replicas compare cover it.
+//! It holds the cluster version, cluster-wide settings, scripts, function libraries, users, the group's slots and the
+//! `REPLICAOF` source. Every shard has a copy, which commands read without coordination. A logged mutation changes it
+//! at the same position on every shard of every node. Checkpoints store it as a record, so a node loads it together
+//! with the keys. The digests that replicas compare include it.
 //!
 //! Invariants
-//! - Nothing but a [`Change`] changes it: one that the log holds, or one that a command comes to at its
-//!   position (`SCRIPT LOAD`). Equal logs give equal catalogs.
-//! - What it holds is data: to apply a change is to write rows.
-//! - A layout, a table, a setting or a version that this build does not know is refused, with a text
-//!   that says what to do. The node stops there: it would not be a replica any more.
-//! - The cluster's version never falls.
+//! - Only a [`Change`] modifies it, either logged directly or computed by a logged command (`SCRIPT LOAD`). Equal logs
+//!   give equal catalogs.
+//! - It is plain data: applying a change only writes rows.
+//! - An unknown layout, table, setting or version is rejected with advice for the operator. The node then stops, since
+//!   it would otherwise diverge.
+//! - The cluster version never decreases.
 //!
-//! # Whoever adds a command, or changes a layout
-//! The cluster's version ([`Catalog::version`]) is the lowest that all members speak. Nodes of two
-//! neighbouring versions run side by side while a cluster is upgraded, node by node, and any of them
-//! can go back until the version rises. It rises at one position of the log, when every member speaks
-//! a higher one. So what an older build does not know counts only from there on:
+//! # Adding a command or changing a format
+//! The cluster version ([`Catalog::version`]) is a version that all members support. During a rolling upgrade, nodes of
+//! two adjacent versions run together, and any node can be downgraded until the version rises. It rises at one log
+//! position, once every member supports a higher one. New behaviour must wait for that position:
 //! 1. Raise [`NEWEST`](version::NEWEST), once for each release that needs it.
-//! 2. A new command says so in its `Spec::version`. Before the rise it is refused, and never logged.
-//! 3. What a logged command does, and what it answers, is the same for both: a handler that changes
-//!    asks `context.since(version)`.
-//! 4. What nodes write into the log, into checkpoints, and to each other keeps its layout until the
-//!    rise. Each layout has a version byte of its own; the build reads both, and writes the new one
-//!    from the rise on.
+//! 2. Set `Spec::version` on a new command. Below that version it is rejected and never logged.
+//! 3. A logged command must have the same effect and reply in both builds, so a changed handler checks
+//!    `context.since(version)`.
+//! 4. The formats of the log, checkpoints and peer messages stay unchanged until the version rises. Each format has its
+//!    own version byte. A build reads both formats, and writes the new one only after the rise.
 //! 5. A new kind of row in the catalog is a new [`Table`]; a new setting of the cluster is a line in
 //!    `settings.rs`.
 //!
@@ -39,7 +35,7 @@
 //! - No released command, setting, HTTP route or embedding API is removed.
 //! - Each release adds its fixtures to `tests/releases/`. They are never edited.
 //!
-//! Not done here: who proposes a change, and when (`node/`).
+//! `node/` decides when to propose a change.
 
 mod change;
 pub mod directory;
@@ -78,12 +74,12 @@ use libraries::Owners;
 use owned_slots::Partition;
 use settings::Settings;
 
-/// A table of rows, each a name and a value. The numbers are in the log and in checkpoints: never
-/// changed, never used again.
+/// A table of name-value rows. The discriminants are stored in the log and in checkpoints, so they are never changed or
+/// reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Table {
-    /// What is true of the cluster: its `version`, in digits.
+    /// The cluster `version`, in decimal.
     Cluster = 1,
     /// Settings of the whole cluster, each as `CONFIG GET` shows it.
     Settings = 2,
@@ -91,13 +87,13 @@ pub enum Table {
     Scripts = 3,
     /// Libraries of functions, see `libraries.rs`.
     Libraries = 4,
-    /// Limits of the nodes' memory, see `memory.rs`.
+    /// The nodes' memory limits, see `memory.rs`.
     Memory = 5,
     /// Users, see `users.rs`.
     Users = 6,
     /// The slots of this group, see `owned_slots.rs`. From cluster version 2 on.
     Partition = 7,
-    /// A server that is followed, see `source.rs`.
+    /// The `REPLICAOF` source, see `source.rs`.
     Source = 46,
 }
 
@@ -106,7 +102,7 @@ const VERSION: &[u8] = b"version";
 
 const SCRIPT_MEMORY: &str = "script-max-memory";
 
-/// Values by table and name. They are shared, so that a change copies no bytes but its own.
+/// Values by table and name. They are reference-counted, so a change copies only its own bytes.
 type Rows = BTreeMap<Table, BTreeMap<Arc<[u8]>, Arc<[u8]>>>;
 
 /// The state of the catalog at one position of the log.
@@ -115,7 +111,7 @@ pub struct Catalog {
     rows: Rows,
     version: u16,
     settings: Settings,
-    /// Those of the settings, lowered to the members' memory unless `script-max-memory` was set.
+    /// The configured limits, lowered to fit the smallest member unless `script-max-memory` is set.
     script_limits: ScriptLimits,
     script_data_bytes_max: Option<u64>,
     owners: Owners,
@@ -123,16 +119,16 @@ pub struct Catalog {
     /// `None` in a cluster of one group.
     partition: Option<Partition>,
     generation: u32,
-    /// What the rows of users come to. Made when it is asked for, out of those before where they are the same.
+    /// The parsed users, built lazily. Unchanged users are reused from `previous_users`.
     users: OnceLock<Arc<Users>>,
     previous_users: Option<Arc<Users>>,
-    /// All rows as a change: what a checkpoint holds. Made when it is asked for, and its digest.
+    /// The checkpoint image (all rows as one change) and its digest, computed lazily.
     image: OnceLock<Vec<u8>>,
     digest: OnceLock<Digest>,
 }
 
 impl Default for Catalog {
-    /// That of a cluster that has not begun.
+    /// The catalog of a cluster before bootstrap.
     fn default() -> Self {
         Catalog {
             rows: Rows::new(),
@@ -159,7 +155,7 @@ impl PartialEq for Catalog {
 }
 
 impl Catalog {
-    /// The catalog of an image.
+    /// Decodes a checkpoint image.
     ///
     /// # Errors
     /// As [`Catalog::apply`].
@@ -178,18 +174,18 @@ impl Catalog {
         }
     }
 
-    /// Applies a change as the log has it. O(bytes of the change, rows of the catalog).
+    /// Applies an encoded change from the log. O(bytes of the change + rows of the catalog).
     ///
     /// # Errors
-    /// Where this build does not know what it says, with what to do. Nothing is changed then.
+    /// This build does not understand the change. The message has advice, and the catalog is unchanged.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
         self.apply_change(Change::from_bytes(change)?)
     }
 
-    /// As [`Catalog::apply`], for a change that a command has come to.
+    /// Like [`Catalog::apply`], for a decoded change.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Catalog::apply`].
     pub fn apply_change(&mut self, mut change: Change) -> Result<(), String> {
         if change.is_initial && self.is_initialized() {
             return Ok(());
@@ -217,37 +213,36 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether a leader has written the first rows: from then on settings are changed here, and no
-    /// node's file counts.
+    /// Whether a leader has written the initial rows. From then on, cluster-wide settings come from the catalog, not
+    /// from config files.
     pub fn is_initialized(&self) -> bool {
         self.row(Table::Cluster, VERSION).is_some()
     }
 
-    /// The lowest version that every member speaks.
+    /// The cluster version, which every member supports.
     #[inline]
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// Up to where collections have small forms.
+    /// The size limits of compact encodings.
     #[inline]
     pub fn encodings(&self) -> &EncodingLimits {
         &self.settings.encodings
     }
 
-    /// Which keys go when memory is full.
+    /// The eviction settings.
     #[inline]
     pub fn eviction(&self) -> &Eviction {
         &self.settings.eviction
     }
 
-    /// Databases that are eventual, which have no log: bit n for database n.
+    /// The mask of eventual databases: bit n for database n.
     #[inline]
     pub fn eventual_databases(&self) -> u16 {
         self.settings.eventual
     }
 
-    /// Whether a database is one of these.
     #[inline]
     pub fn is_eventual(&self, db: usize) -> bool {
         self.settings.eventual >> db & 1 != 0
@@ -259,7 +254,7 @@ impl Catalog {
         self.settings.min_durability.0
     }
 
-    /// Which keys scripts may touch that they do not declare.
+    /// The policy for keys that a script does not declare.
     pub fn undeclared_keys(&self) -> Undeclared {
         match self.settings.undeclared_keys {
             Undeclared::All if self.is_partitioned() => Undeclared::Slot,
@@ -267,7 +262,7 @@ impl Catalog {
         }
     }
 
-    /// What stops a script, from cluster version 2 on.
+    /// The work and memory limits of scripts, from cluster version 2 on.
     pub fn script_limits(&self) -> ScriptLimits {
         self.script_limits
     }
@@ -295,12 +290,12 @@ impl Catalog {
         settings::format_all(&self.settings)
     }
 
-    /// Its share of the digests that replicas compare. O(bytes of the catalog) the first time.
+    /// The catalog's contribution to replica digests. O(bytes of the catalog) on the first call.
     pub fn digest(&self) -> Digest {
         *self.digest.get_or_init(|| Digest::of_catalog(self.image()))
     }
 
-    /// What a checkpoint holds of it. O(bytes of the catalog) the first time.
+    /// The encoding stored in checkpoints. O(bytes of the catalog) on the first call.
     pub fn image(&self) -> &[u8] {
         self.image.get_or_init(|| {
             let row = |(table, name, value): (Table, &[u8], &[u8])| Row {
@@ -336,7 +331,7 @@ impl Catalog {
         })
     }
 
-    /// Takes over what the rows say.
+    /// Validates the rows and rebuilds the parsed fields from them.
     fn read_rows(&mut self) -> Result<(), String> {
         let (mut version, mut settings) = (self.version, self.settings);
         for (table, name, value) in self.all_rows() {
@@ -352,7 +347,7 @@ impl Catalog {
                 Table::Scripts => Script::read(value).is_some(),
                 Table::Libraries => Library::read(value).is_some(),
                 Table::Memory => memory::is_known(name, value),
-                // What another build knows besides allows nothing here.
+                // Always accepted: rules unknown to this build grant no permissions.
                 Table::Users => true,
                 Table::Partition => owned_slots::is_known(name),
                 Table::Source => source::is_known(name),

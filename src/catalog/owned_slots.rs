@@ -1,4 +1,4 @@
-//! The slots that this group serves. Its own log decides that, and nothing else does.
+//! The slots that this group serves, as decided solely by its own log.
 //!
 //! | row | value, in digits |
 //! |---|---|
@@ -102,7 +102,7 @@ impl Catalog {
         self.number(PLANNED).max(1) as usize
     }
 
-    /// What gives away the slots from `start` on. `None` if that would not leave slots on both sides.
+    /// The change that releases the slots from `start` on. `None` unless both sides would have slots.
     pub fn release_change(&self, start: u16) -> Option<Change> {
         let slots = self.slots();
         let planned = self.planned_groups() as u16 - 1;
@@ -116,7 +116,8 @@ impl Catalog {
         })
     }
 
-    /// What makes this copy the catalog of the group that begins at `start`: it serves what was released, if that was.
+    /// The change that turns this catalog into that of the group at `start`, which serves the slots released to it, if
+    /// any.
     pub fn acquire_change(&self, start: u16) -> Change {
         let end = match self.released_to() == Some(start) {
             true => self.number(RELEASED) as u16,
@@ -153,17 +154,17 @@ impl Catalog {
 }
 
 impl Change {
-    /// Has a new cluster divide itself into `groups` groups.
+    /// Plans the split of a new cluster into `groups` groups.
     pub fn plan_groups(groups: u16) -> Change {
         change([(END, SlotRange::ALL.end), (PLANNED, groups)])
     }
 
-    /// The replicas may drop the keys of other groups.
+    /// Lets the replicas drop the keys of other groups.
     pub fn allow_drop() -> Change {
         change([(UNOWNED, 2)])
     }
 
-    /// The keys of other groups are dropped.
+    /// Records that the keys of other groups have been dropped.
     pub fn without_unowned_keys() -> Change {
         change([(RELEASED, 0), (UNOWNED, 0)])
     }

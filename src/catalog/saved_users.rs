@@ -5,7 +5,7 @@
 //! | 1 | version of this layout, 1 |
 //! | 8 | a log index from which on the catalog has these users, or newer ones |
 //! | .. | the rows of the users, as a [`Change`] |
-//! | 4 | CRC-32 of all before |
+//! | 4 | CRC-32 of all preceding bytes |
 //!
 //! Numbers are little-endian. The log has the same information, so the file may be missing.
 
@@ -28,7 +28,7 @@ pub struct SavedUsers {
 }
 
 impl SavedUsers {
-    /// O(users).
+    /// Extracts the users of `catalog` at log index `index`. O(users).
     pub fn of(catalog: &Catalog, index: u64) -> SavedUsers {
         let row = |(name, value): (&[u8], &[u8])| Row::put(Table::Users, name, value.to_vec());
         let change = Change {
@@ -55,7 +55,7 @@ impl SavedUsers {
         if stored_version(directory) >= Some(version::THIRD) {
             return SavedUsers::read(directory);
         }
-        // Else it would count once the version has risen. Best effort: it is rewritten after the catch-up.
+        // Delete the file, or it would be trusted once the version rises. Best effort: it is rewritten after catch-up.
         let _ = fs::remove_file(directory.join(FILE));
         None
     }
@@ -78,7 +78,7 @@ impl SavedUsers {
     /// Replaces the file durably. Blocks.
     ///
     /// # Errors
-    /// As the disk. The older file is then removed, which needs no space: it would revive revoked credentials.
+    /// Any I/O error. The old file is then deleted, which needs no space, because it would revive revoked credentials.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         directory::replace_file(directory, FILE, &self.encode()).inspect_err(|_| {
             // Best effort: the caller writes again.

@@ -1,13 +1,13 @@
-//! Bodies of scripts, by their SHA1.
+//! Script bodies, keyed by SHA1.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | 1 where `SCRIPT LOAD` brought it, 0 where `EVAL` did |
-//! | 8 | its number: each script has a higher one than those before it |
+//! | 1 | 1 if added by `SCRIPT LOAD`, 0 if cached by `EVAL` |
+//! | 8 | sequence number, increasing in insertion order |
 //! | .. | the body |
 //!
-//! What `SCRIPT LOAD` brought stays until `SCRIPT FLUSH`. Of what `EVAL` brought, the oldest go: a
-//! program that writes its arguments into its scripts makes a new one with each call.
+//! Loaded scripts stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a client that
+//! embeds arguments in its scripts creates a new one with each call.
 
 use crate::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
@@ -18,7 +18,7 @@ const HEAD_BYTES: usize = 9;
 /// One script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Script<'c> {
-    /// It stays until `SCRIPT FLUSH`.
+    /// Added by `SCRIPT LOAD`, so never evicted.
     pub is_loaded: bool,
     number: u64,
     pub body: &'c [u8],
@@ -46,7 +46,7 @@ impl<'c> Script<'c> {
 }
 
 impl Catalog {
-    /// The script with this SHA1, in lower hex digits. O(log n).
+    /// The script with this SHA1, in lowercase hex. O(log n).
     pub fn script(&self, sha: &[u8]) -> Option<Script<'_>> {
         self.row(Table::Scripts, sha).and_then(Script::read)
     }
@@ -58,8 +58,8 @@ impl Catalog {
         (count, rows.map(|(_, value)| value.len()).sum())
     }
 
-    /// What keeps a script: from `SCRIPT LOAD` where it `is_loaded`, else from `EVAL`. `None` where it is
-    /// kept already, or where there is no room for it. O(n).
+    /// The change that stores a script, for `SCRIPT LOAD` if `is_loaded` and otherwise for `EVAL`. `None` if it is
+    /// already stored or exceeds the size limit. O(n).
     pub fn with_script(&self, sha: &[u8], body: &[u8], is_loaded: bool) -> Option<Change> {
         let known = self.script(sha);
         if known.is_some_and(|known| known.is_loaded || !is_loaded) {
@@ -107,7 +107,7 @@ impl Catalog {
         Some(change)
     }
 
-    /// What forgets every script.
+    /// The change that removes all scripts.
     pub fn without_scripts(&self) -> Change {
         let rows = self.rows_of(Table::Scripts);
         Change {

@@ -1,4 +1,4 @@
-//! Settings of the whole cluster, and what they are read into.
+//! Cluster-wide settings: their table, parsing and formatting.
 
 use crate::config::{Durability, Eviction};
 use crate::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
@@ -6,7 +6,7 @@ use crate::value::EncodingLimits;
 
 use super::version;
 
-/// What the settings say.
+/// The parsed settings.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Settings {
     pub encodings: EncodingLimits,
@@ -47,15 +47,15 @@ impl Default for ScriptLimits {
 /// Which keys a script may touch that it does not declare: `script-undeclared-keys`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Undeclared {
-    /// Any. The other shards stand still while a script runs.
+    /// Any key. The other shards pause while a script runs.
     #[default]
     All,
-    /// Those in a slot of a declared one.
+    /// Keys in the slot of a declared key.
     Slot,
     None,
 }
 
-/// Its values, as `CONFIG GET` shows them.
+/// The values of `script-undeclared-keys`, as `CONFIG GET` shows them.
 const UNDECLARED: [(&str, Undeclared); 3] = [
     ("yes", Undeclared::All),
     ("slot", Undeclared::Slot),
@@ -66,7 +66,7 @@ const UNDECLARED: [(&str, Undeclared); 3] = [
 struct Setting {
     /// As in Redis' configuration.
     name: &'static str,
-    /// False where the text is no value of it.
+    /// Parses and stores a value. Returns false if it is invalid.
     read: fn(&mut Settings, &str) -> bool,
     format: fn(&Settings) -> String,
 }
@@ -87,7 +87,7 @@ macro_rules! number {
     };
 }
 
-/// All of them. What stands here has the effect `Cluster` in the table of directives.
+/// All cluster-wide settings. Each has the effect `Cluster` in the table of directives.
 const SETTINGS: &[Setting] = &[
     Setting {
         name: "eventual-databases",
@@ -184,7 +184,7 @@ pub(super) fn format_all(settings: &Settings) -> impl Iterator<Item = (&'static 
         .map(|setting| (setting.name, (setting.format)(settings)))
 }
 
-/// Takes a row over. False where there is no such setting, or its value is none.
+/// Parses a row into `settings`. Returns false for an unknown setting or an invalid value.
 pub(super) fn read(name: &[u8], value: &str, settings: &mut Settings) -> bool {
     let setting = SETTINGS.iter().find(|one| one.name.as_bytes() == name);
     setting.is_some_and(|setting| (setting.read)(settings, value))

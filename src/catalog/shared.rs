@@ -28,13 +28,13 @@ fn is_shared(table: Table, name: &[u8], value: Option<&[u8]>) -> bool {
 }
 
 impl Change {
-    /// Whether it changes what all groups share.
+    /// Whether the change touches a shared row.
     pub fn is_shared(&self) -> bool {
         let mut rows = self.rows.iter();
         !self.is_initial && rows.any(|row| is_shared(row.table, &row.name, row.value.as_deref()))
     }
 
-    /// Has the first group's revision jump past `revision`.
+    /// Advances the first group's revision past `revision`.
     pub fn past_revision(revision: u64) -> Change {
         let next = (revision / REVISION_JUMP + 1) * REVISION_JUMP;
         Change {
@@ -61,7 +61,7 @@ impl Catalog {
         self.number(REVISION)
     }
 
-    /// Has a change of the shared part in the first group raise the revision.
+    /// In the first group, adds a revision increment to a change of the shared part.
     pub(super) fn bump_revision(&self, change: &mut Change) {
         if self.is_partitioned()
             && self.slots().start == 0
@@ -74,7 +74,7 @@ impl Catalog {
         }
     }
 
-    /// What tells the other groups of a `SCRIPT FLUSH`.
+    /// The row that propagates a `SCRIPT FLUSH` to the other groups.
     pub(super) fn flush_row(&self) -> Option<Row> {
         self.is_partitioned()
             .then(|| owned_slots::row(FLUSHED, self.revision() + 1))
@@ -89,7 +89,7 @@ impl Catalog {
         }
     }
 
-    /// What makes the shared part of the catalog with this `inventory` equal to this one's.
+    /// The change that makes the shared rows of the catalog with this `inventory` equal to ours.
     pub fn difference(&self, inventory: &Change) -> Change {
         let rows = inventory.rows.iter();
         let mut theirs: BTreeMap<(Table, &[u8]), Option<&[u8]>> = rows
@@ -111,7 +111,8 @@ impl Catalog {
         change
     }
 
-    /// What applies a `difference` that was made for revision `base`. `None` if it no longer fits, or is not newer.
+    /// The change that applies a `difference` computed for revision `base`. `None` if the revision has moved or the
+    /// difference is not newer.
     pub fn mirror_change(&self, base: u64, difference: Change) -> Option<Change> {
         if base != self.revision() || difference.revision() <= base {
             return None;
@@ -134,7 +135,8 @@ impl Catalog {
         self.difference(&Change::default())
     }
 
-    /// What replaces the shared part by another group's [copy](Catalog::shared_copy). `None` if that is older.
+    /// The change that replaces the shared part with another group's [copy](Catalog::shared_copy). `None` if the copy
+    /// is older.
     pub fn adopt_change(&self, copy: Change) -> Option<Change> {
         let local = self.shared_rows();
         let mut rows: Vec<Row> = local
@@ -149,7 +151,7 @@ impl Catalog {
         })
     }
 
-    /// Equal in groups whose shared parts are. O(bytes of the catalog).
+    /// A hash of the shared part, for comparing groups. O(bytes of the catalog).
     pub fn shared_digest(&self) -> u64 {
         xxh3_64(&self.inventory().to_bytes())
     }

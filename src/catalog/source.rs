@@ -1,13 +1,13 @@
-//! The server that the cluster follows: a Redis that is being left, or that wants a copy on a quorum's disks.
+//! The source: the Redis server that the cluster replicates from, for a migration or as a durable copy.
 //!
-//! Where it is, and how much of it is here, are rows like any other. What came of it is applied by the same command
-//! of the log that moves its position on, so that nothing is missed or done twice, whoever leads.
+//! Its address and replication position are ordinary rows. The logged command that applies the source's writes also
+//! advances the position, so no write is lost or repeated when the leader changes.
 //!
 //! | row | value |
 //! |---|---|
-//! | `place` | host, port, number of this following, with blanks between |
-//! | `at` | phase, replication id, offset, database, with blanks between |
-//! | `asked` | what was refused once, since keys would go: host, port, Unix time in ms |
+//! | `place` | host, port, replication session number, space-separated |
+//! | `at` | phase, replication id, offset, database, space-separated |
+//! | `asked` | a `REPLICAOF` awaiting confirmation because it would delete keys: host, port, Unix time in ms |
 //! | `dropped` | see `dropped.rs`; exists from the first full sync at cluster version 2 on |
 
 use std::fmt;
@@ -19,16 +19,16 @@ const POSITION: &[u8] = b"at";
 const UNCONFIRMED: &[u8] = b"asked";
 const DROPPED: &[u8] = b"dropped";
 
-/// How far a following is.
+/// The phase of replication from a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Nothing of the source has come.
+    /// No data has been received yet.
     Connecting,
-    /// The keys that there were are gone, and the source's come.
+    /// The local keys are deleted, and the source's snapshot is loading.
     Loading,
-    /// All is here up to an offset.
+    /// The command stream is applied up to an offset.
     Streaming,
-    /// It was followed up to there, and is no more.
+    /// Replication has stopped at the recorded offset.
     Detached,
 }
 
@@ -50,20 +50,20 @@ impl Phase {
     }
 }
 
-/// Up to where all of the source is here.
+/// The position up to which the source's data is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourcePosition {
     pub phase: Phase,
-    /// What the source calls its history; while it loads, a number of this attempt.
+    /// The source's replication id; while loading, an id of this attempt.
     pub id: String,
-    /// Bytes of that history.
+    /// The replication offset in bytes.
     pub offset: u64,
-    /// The database that its next command is for.
+    /// The database selected in the source's command stream.
     pub db: u8,
 }
 
 impl SourcePosition {
-    /// Nowhere.
+    /// The position before any data is received.
     pub fn initial() -> SourcePosition {
         SourcePosition {
             phase: Phase::Connecting,
@@ -73,7 +73,7 @@ impl SourcePosition {
         }
     }
 
-    /// What a row says. `None`: no row of this table says so.
+    /// Parses a position row. `None` if it is malformed.
     pub fn read(text: &[u8]) -> Option<SourcePosition> {
         let mut words = std::str::from_utf8(text).ok()?.split(' ');
         let phase = words.next()?;
@@ -94,12 +94,12 @@ impl fmt::Display for SourcePosition {
     }
 }
 
-/// A server that is followed, or was.
+/// The current or most recent source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
     pub host: String,
     pub port: u16,
-    /// Unlike that of any other following.
+    /// Uniquely identifies this replication session.
     pub number: u64,
     pub position: SourcePosition,
     /// `None`: unknown, as no full sync has begun at cluster version 2 or later.
@@ -107,7 +107,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Whether the cluster takes no writes but its.
+    /// Whether the cluster still replicates from this source, and so accepts no other writes.
     pub fn is_active(&self) -> bool {
         self.position.phase != Phase::Detached
     }
@@ -128,18 +128,18 @@ impl Source {
 }
 
 impl Catalog {
-    /// The server that is followed, or that was last.
+    /// The current or most recent source.
     pub fn source(&self) -> Option<&Source> {
         self.source.as_ref()
     }
 
-    /// Whether nothing is written but what comes of another server.
+    /// Whether the cluster replicates from a source, and so accepts no other writes.
     #[inline]
     pub fn has_active_source(&self) -> bool {
         self.source.as_ref().is_some_and(Source::is_active)
     }
 
-    /// Host, port and time of a following that was refused since keys would go.
+    /// The host, port and time of a `REPLICAOF` that was rejected once because it would delete keys.
     pub fn unconfirmed_source(&self) -> Option<(&str, u16, u64)> {
         let text = std::str::from_utf8(self.row(Table::Source, UNCONFIRMED)?).ok()?;
         let mut words = text.split(' ');
@@ -150,7 +150,7 @@ impl Catalog {
         ))
     }
 
-    /// What the rows say of a source; `Err` where that makes no sense.
+    /// Parses the source rows. `Err` if they are malformed.
     pub(super) fn read_source(&self) -> Result<Option<Source>, ()> {
         match (
             self.row(Table::Source, ADDRESS),
@@ -172,7 +172,7 @@ pub(super) fn is_known(name: &[u8]) -> bool {
 }
 
 impl Change {
-    /// Follows a server from now on.
+    /// Starts replicating from a server.
     pub fn set_source(host: &str, port: u16, number: u64) -> Change {
         let address = format!("{host} {port} {number}").into_bytes();
         let position = SourcePosition::initial().to_string().into_bytes();
@@ -187,7 +187,7 @@ impl Change {
         }
     }
 
-    /// The source is here up to this.
+    /// Records the replication position.
     pub fn set_source_position(reached: &SourcePosition) -> Change {
         let position = reached.to_string().into_bytes();
         Change {
@@ -203,7 +203,7 @@ impl Change {
         self
     }
 
-    /// Somebody has asked to follow a server, and is to ask again.
+    /// Records a `REPLICAOF` that must be repeated to take effect.
     pub fn set_unconfirmed_source(host: &str, port: u16, now_ms: u64) -> Change {
         let request = format!("{host} {port} {now_ms}").into_bytes();
         Change {

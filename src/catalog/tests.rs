@@ -27,14 +27,14 @@ fn a_change_takes_effect_and_round_trips_through_the_image() {
     assert!(values.contains(&("hash-max-listpack-entries", "4".to_string())));
     assert_eq!(Catalog::from_image(catalog.image()).unwrap(), catalog);
     assert_ne!(catalog.digest(), fresh.digest());
-    // A leader that has not run all of the log yet begins it anew in vain.
+    // A second initial change, from a leader that has not applied the entire log, is ignored.
     let late = Change {
         is_initial: true,
         ..settings(&[("hash-max-listpack-entries", "9")])
     };
     apply(&mut catalog, &late).unwrap();
     assert_eq!(catalog.encodings().hash_fields, 4);
-    // A row that is removed has its default again.
+    // Removing a row restores the default.
     let mut reset = change.clone();
     reset.rows.iter_mut().for_each(|row| row.value = None);
     apply(&mut catalog, &reset).unwrap();

@@ -1,4 +1,4 @@
-//! Users, by their names. What a row holds: [`User::row`].
+//! ACL users, keyed by name. [`User::row`] defines the row format.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use crate::acl::{RuleOptions, User, Users};
 use super::{Catalog, Change, Row, Table};
 
 impl Catalog {
-    /// The users, as `options` has their rules understood, which is to be the same with every call. O(users)
-    /// behind a change of one, else O(1).
+    /// Returns the users, parsed with `options`, which must be the same in every call. O(users) after a user has
+    /// changed, otherwise O(1).
     pub fn users(&self, options: &RuleOptions) -> &Arc<Users> {
         self.users.get_or_init(|| {
             let rows = self.rows.get(&Table::Users).into_iter().flatten();
@@ -19,13 +19,13 @@ impl Catalog {
 }
 
 impl Change {
-    /// Puts a user, whether there is one of this name or not.
+    /// Adds or replaces a user.
     pub fn put_user(&mut self, user: &User) {
         let row = Row::put(Table::Users, user.name(), user.row());
         self.rows.push(row);
     }
 
-    /// Removes a user; the default one is as a server begins with it then.
+    /// Removes a user. The default user reverts to its initial state.
     pub fn remove_user(&mut self, name: &[u8]) {
         self.rows.push(Row::removed(Table::Users, name));
     }

@@ -1,8 +1,8 @@
-//! Versions of the cluster, and which of them this build speaks.
+//! Cluster versions, and which of them this build supports.
 
 use std::sync::LazyLock;
 
-/// The first one.
+/// The initial cluster version.
 pub const FIRST: u16 = 1;
 
 /// Adds `PUBLISH` and configurable limits in scripts, the commands of Redis 8.8 and Valkey 9.1, the count
@@ -13,15 +13,15 @@ pub const SECOND: u16 = 2;
 /// splits that can be aborted.
 pub const THIRD: u16 = 3;
 
-/// The newest that this build speaks. It speaks every earlier one as well.
+/// The newest version that this build supports. All earlier ones are supported too.
 pub const NEWEST: u16 = THIRD;
 
-/// What to do where a version is too high.
+/// Advice for the operator when a version is unsupported.
 pub const ADVICE: &str = "start this node with the build that the cluster's other nodes run, or a \
                           later one";
 
-/// In a debug build, the newest version that it says to speak: so that a test can upgrade a cluster
-/// without a second build.
+/// In debug builds, this variable overrides the supported version, so that tests can upgrade a cluster with a single
+/// build.
 const OVERRIDE_VAR: &str = "QUORATE_SPEAKS";
 
 static SUPPORTED: LazyLock<u16> = LazyLock::new(|| {
@@ -32,13 +32,13 @@ static SUPPORTED: LazyLock<u16> = LazyLock::new(|| {
         .unwrap_or(NEWEST)
 });
 
-/// The newest version that this node speaks.
+/// The newest version that this node supports.
 pub fn supported() -> u16 {
     *SUPPORTED
 }
 
 /// # Errors
-/// Where this node does not speak the cluster's `version`, with what to do.
+/// This node does not support `version`. The message includes advice.
 pub fn check(version: u16) -> Result<(), String> {
     match version > supported() {
         true => Err(unsupported_message(version, supported())),
@@ -46,7 +46,7 @@ pub fn check(version: u16) -> Result<(), String> {
     }
 }
 
-/// What is said of a node that speaks `supported` at most, in a cluster of `version`.
+/// The error message for a node whose `supported` version is below the cluster's.
 pub fn unsupported_message(version: u16, supported: u16) -> String {
     format!(
         "the cluster is at version {version}, but this node supports only up to {supported}: {ADVICE}"

@@ -12,31 +12,31 @@ use crate::version::Version;
 use super::position::History;
 use super::writer::Message;
 
-/// Of a database as a whole.
+/// Flag in the database byte: the event affects the entire database.
 pub(super) const DATABASE_WIDE: u8 = 1 << 7;
 
-/// Bytes before a change: its place in the log, and how many follow.
+/// The header of a buffered change: its version and length.
 pub(super) const CHANGE_HEADER_BYTES: usize = 12;
 
-/// What a shard has changed since the last time, and how far it is.
+/// A shard's changes since its last report, and its applied index.
 #[derive(Debug, Default)]
 pub(super) struct ShardReport {
     pub shard: usize,
-    /// Changes, each with its place before it, in the order of the log.
+    /// Encoded changes with their headers, in log order.
     pub changes: Vec<u8>,
-    /// Everything up to this index has run.
+    /// The shard has applied the log through this index.
     pub applied_index: u64,
-    /// Of what stands up to this index, something was not noted.
+    /// Some changes up to this index were not recorded.
     pub lost: Option<u64>,
     /// The histories that the node has entered, each with its first log index there.
     pub entered: Vec<(u64, History)>,
 }
 
-/// One shard's.
+/// One shard's buffer of changes for the feed.
 pub struct ChangeBuffer {
     report: ShardReport,
     sender: Sender<Message>,
-    /// Bytes that the thread has not taken up, of all shards.
+    /// Bytes from all shards that the writer has not consumed yet.
     queued_bytes: Arc<AtomicUsize>,
     /// The number of the feed's consumers.
     consumers: Arc<AtomicUsize>,
@@ -79,7 +79,7 @@ impl ChangeBuffer {
         key: Option<&[u8]>,
     ) {
         let index = Version(version).index();
-        // Each shard tells of its part of a database: one will do.
+        // Every shard reports a database-wide event; record only shard 0's.
         if index <= self.lost_index || (key.is_none() && shard != 0) {
             return;
         }
@@ -91,7 +91,7 @@ impl ChangeBuffer {
             Some(key) => (0, key),
             None => (DATABASE_WIDE, &b""[..]),
         };
-        // No event has a longer name, but commands of an application may.
+        // Only the name of a custom command can exceed 255 bytes.
         let name = &name.as_bytes()[..name.len().min(usize::from(u8::MAX))];
         let changes = &mut self.report.changes;
         let bytes = 1 + 1 + 4 + name.len() + key.len();
@@ -123,7 +123,7 @@ impl ChangeBuffer {
         self.mark_lost(index);
     }
 
-    /// Sets the group and the generation of the shard's state, which a checkpoint may have changed. Precedes `reached`.
+    /// Sets the shard's group and generation, which a checkpoint may have changed. Call before `report_applied`.
     pub fn set_history(&mut self, group: u16, generation: u32) {
         self.enter(self.lost_index, group, generation);
     }
@@ -136,7 +136,7 @@ impl ChangeBuffer {
         }
     }
 
-    /// Not all is known of what happened up to this index.
+    /// Records that changes up to `index` are incomplete.
     pub fn mark_lost(&mut self, index: u64) {
         if index > self.lost_index {
             self.lost_index = index;
@@ -145,8 +145,8 @@ impl ChangeBuffer {
         }
     }
 
-    /// Everything up to this index has run. Hands over what was noted. While the thread lags, a report without
-    /// changes is left to a later call.
+    /// Sends the buffered changes and the applied index to the writer. While the writer lags, a report without changes
+    /// is deferred.
     pub fn report_applied(&mut self, index: u64) {
         if self.reported_index == Some(index)
             && self.report.changes.is_empty()
@@ -167,7 +167,7 @@ impl ChangeBuffer {
         let report = std::mem::replace(&mut self.report, next);
         self.queued_bytes
             .fetch_add(report.changes.len(), Ordering::Relaxed);
-        // The thread has ended where nobody takes it: the node stops, or its disk has failed.
+        // The send fails only if the writer has exited.
         let _ = self.sender.send(Message::Report(report));
     }
 }

@@ -11,27 +11,27 @@ use futures::channel::oneshot::{self, Receiver};
 use super::writer::Message;
 use super::{ChangeSet, Gone};
 
-/// A place in the feed.
+/// A consumer's position in the feed.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Cursor {
-    /// What comes behind this log index is wanted. `None`: what comes from now on.
+    /// Read the changes after this log index. `None` starts at the current end.
     pub after: Option<u64>,
-    /// Where that stands: the file's index, and a place in the file.
+    /// The cached location of `after`: the file's start index and a byte offset.
     pub(super) file_offset: Option<(u64, u64)>,
 }
 
-/// What came, and where to go on.
+/// The result of a read, and the cursor for the next one.
 pub type FeedResponse = (Result<Vec<ChangeSet>, Gone>, Cursor);
 
-/// A question for what comes behind a place.
+/// A request for the changes after a cursor.
 pub(super) struct FeedRequest {
     pub cursor: Cursor,
-    /// It is answered when there is something, else at once.
+    /// Whether to wait for changes instead of responding with none.
     pub may_wait: bool,
     pub response: oneshot::Sender<FeedResponse>,
 }
 
-/// Follows the feed from a place on. It holds what came with one answer.
+/// Reads the feed from a position, with at most one request in flight.
 pub struct Consumer {
     sender: Sender<Message>,
     cursor: Cursor,
@@ -47,7 +47,7 @@ impl Drop for Consumer {
 }
 
 impl Consumer {
-    /// Asks at once, so that what comes from now on does.
+    /// Sends the first request immediately, which fixes the start position if `after` is `None`.
     pub(super) fn new(
         sender: Sender<Message>,
         after: Option<u64>,
@@ -75,15 +75,15 @@ impl Consumer {
             may_wait,
             response,
         });
-        // The node has stopped where nobody takes it: then the answer says so.
+        // If the node has stopped, the dropped sender cancels the response.
         let _ = self.sender.send(message);
         self.pending = Some(pending);
     }
 
-    /// What comes next: nothing at the first time, where there is nothing yet. `None`: the node has stopped.
+    /// Polls for the next changes. Only the first result may be empty. Returns `None` once the node has stopped.
     ///
     /// # Errors
-    /// Some changes are missing. It goes on behind them.
+    /// Some changes are missing. The next call resumes after the gap.
     pub fn poll_next(
         &mut self,
         context: &mut Context<'_>,

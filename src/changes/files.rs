@@ -1,4 +1,4 @@
-//! The files that hold the changes; `mod.rs` says what is in them.
+//! The change feed's files. `mod.rs` describes their format.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -15,42 +15,41 @@ use super::merge::MergedRecord;
 use super::position::{generation_of, group_of, index_of};
 use super::{Change, ChangeSet, Gone};
 
-/// What each file begins with.
+/// The magic bytes at the start of each file.
 pub const MAGIC: [u8; 8] = *b"changes1";
 
-/// Bytes before what a record says: how many there are, and their checksum.
+/// A record's header: length and checksum.
 const HEADER_BYTES: usize = 8;
 
-/// Files into which what is kept is divided: so much of it goes at a time.
+/// The target number of files. Retention deletes one file at a time.
 const FILE_COUNT: u64 = 8;
 
-/// The feed's files. Each operation leaves them such that the next one may be tried, or
-/// [`reset`](Files::reset).
+/// The feed's files. After a failed operation, the caller may continue or [`reset`](Files::reset).
 pub(super) struct Files {
     folder: PathBuf,
     bytes_max: u64,
-    /// The oldest first.
+    /// Oldest first.
     segments: VecDeque<FeedSegment>,
-    /// The newest.
+    /// The newest file.
     open: Option<File>,
-    /// Where the newest one's last record stands, if that holds no change: the next takes its place.
+    /// The offset of a trailing progress record, which the next record overwrites.
     progress_offset: Option<u64>,
-    /// Everything up to this log index is there.
+    /// The feed is complete through this log index.
     complete: u64,
     is_synced: bool,
-    /// The newest one cannot be read: what comes goes into another.
+    /// The newest file is unreadable, so the next write starts a new one.
     is_corrupt: bool,
 }
 
-/// One file.
+/// One file of the feed.
 #[derive(Debug, Clone, Copy)]
 struct FeedSegment {
-    /// It holds what changed behind this index.
+    /// The file holds the changes after this index.
     after: u64,
     bytes: u64,
 }
 
-/// A record, and what comes behind it.
+/// A decoded record and its encoded length.
 struct Record<'f> {
     index: u64,
     changes: &'f [u8],
@@ -58,7 +57,7 @@ struct Record<'f> {
 }
 
 impl Record<'_> {
-    /// The record that the bytes begin with. `None`: they begin with none, or not with all of one.
+    /// Decodes the record at the start of `bytes`. `None` if it is corrupt or incomplete.
     fn read(bytes: &[u8]) -> Option<Record<'_>> {
         let length = HEADER_BYTES + length_of(bytes)?;
         let (sum, rest) = bytes.get(4..length)?.split_first_chunk()?;
@@ -82,14 +81,14 @@ impl Record<'_> {
     }
 }
 
-/// Bytes behind a record's checksum.
+/// The length of a record's payload.
 fn length_of(bytes: &[u8]) -> Option<usize> {
     bytes
         .first_chunk()
         .map(|length| u32::from_le_bytes(*length) as usize)
 }
 
-/// What a record's bytes say. `None`: they make no sense.
+/// Decodes a record's changes. `None` if they are malformed.
 pub(super) fn decode_changes(mut bytes: &[u8]) -> Option<Vec<Change>> {
     let mut changes = Vec::new();
     while let Some(([database, name_bytes], rest)) = bytes.split_first_chunk() {
@@ -107,10 +106,10 @@ pub(super) fn decode_changes(mut bytes: &[u8]) -> Option<Vec<Change>> {
 }
 
 impl Files {
-    /// Finds the files that are there.
+    /// Lists the existing files in `folder`.
     ///
     /// # Errors
-    /// The folder cannot be made or read.
+    /// The folder cannot be created or read.
     pub fn open(folder: &Path, bytes_max: u64) -> io::Result<Files> {
         fs::create_dir_all(folder)?;
         // A lost write shows as a damaged record.
@@ -122,7 +121,7 @@ impl Files {
             let digits = name.to_str().filter(|name| name.len() == 20);
             if let Some(after) = digits.and_then(|digits| digits.parse().ok()) {
                 let bytes = entry.metadata()?.len();
-                // There was no room for more.
+                // The disk filled up before the header was written.
                 if bytes < MAGIC.len() as u64 {
                     fs::remove_file(entry.path())?;
                     continue;
@@ -143,7 +142,7 @@ impl Files {
         })
     }
 
-    /// Everything up to this log index is there, from the first one on.
+    /// The log index through which the feed is complete.
     pub fn complete(&self) -> u64 {
         self.complete
     }
@@ -152,8 +151,8 @@ impl Files {
         self.folder.join(format!("{:020}", segment.after))
     }
 
-    /// The node has the state at this log index, and comes by everything behind it again. What is here of that
-    /// goes; where something before it is missing, everything does.
+    /// Resumes at `index`, after which the node replays its log. Truncates later changes, or resets the feed if it does
+    /// not reach `index`.
     pub fn resume(&mut self, index: u64) -> io::Result<()> {
         while let Some(last) = self.segments.back().copied()
             && last.after > index
@@ -168,7 +167,7 @@ impl Files {
         let bytes = disk::retry_open(&path, || fs::read(&path))?;
         let (mut at, mut covers_index) = (MAGIC.len(), last.after == index);
         while let Some(record) = bytes.get(at..).and_then(Record::read) {
-            // Between two records nothing has changed.
+            // A later record also covers `index`: nothing changed between two records.
             covers_index |= record.index >= index;
             if record.index > index {
                 break;
@@ -189,11 +188,11 @@ impl Files {
         self.open = Some(file);
         self.set_newest_bytes(at as u64);
         (self.complete, self.progress_offset) = (index, None);
-        // So that it says how far it goes.
+        // Write a progress record for `index`.
         self.put(&[], index)
     }
 
-    /// Forgets everything, and goes on behind this log index.
+    /// Deletes all files and continues after `index`.
     pub fn reset(&mut self, index: u64) -> io::Result<()> {
         while let Some(segment) = self.segments.front().copied() {
             match fs::remove_file(self.path(segment)) {
@@ -205,12 +204,12 @@ impl Files {
         self.require_file()
     }
 
-    /// As [`add_file`](Files::add_file), and waits for a descriptor.
+    /// Like [`add_file`](Files::add_file), but waits for a free descriptor.
     fn require_file(&mut self) -> io::Result<()> {
         disk::retry_open(&self.folder.clone(), || self.add_file())
     }
 
-    /// Goes on in a new file.
+    /// Starts a new file.
     fn add_file(&mut self) -> io::Result<()> {
         let segment = FeedSegment {
             after: self.complete,
@@ -231,7 +230,7 @@ impl Files {
         }
     }
 
-    /// Adds what changed, up to a log index at which everything is known.
+    /// Appends `records` and marks the feed complete through `complete`.
     pub fn write(&mut self, records: &[MergedRecord], complete: u64) -> io::Result<()> {
         if complete <= self.complete {
             return Ok(());
@@ -289,7 +288,7 @@ impl Files {
         Ok(())
     }
 
-    /// Brings what was written to the disk.
+    /// Syncs the newest file if it has unsynced writes.
     pub fn sync(&mut self) -> io::Result<()> {
         if let Some(file) = self.open.as_ref().filter(|_| !self.is_synced) {
             file.sync_data()?;
@@ -298,10 +297,10 @@ impl Files {
         Ok(())
     }
 
-    /// What comes behind a place, some at a time, and moves the place there. Nothing: there is no more.
+    /// Reads the next batch of changes and advances `cursor`. Returns an empty batch at the end.
     ///
     /// # Errors
-    /// Something is missing, or its file cannot be read. Then the place is behind that.
+    /// Changes are missing or a file is unreadable. The cursor then moves past the gap.
     pub fn read(&mut self, cursor: &mut Cursor) -> Result<Vec<ChangeSet>, Gone> {
         let after = *cursor.after.get_or_insert(self.complete);
         let first = self.segments.front().map_or(0, |segment| segment.after);
@@ -312,7 +311,7 @@ impl Files {
         if after < first {
             return skip_to(cursor, first);
         }
-        // A group that has split off without this node.
+        // The cursor belongs to a group that split off without this node.
         if group_of(after) > group_of(self.complete) && index_of(after) < index_of(self.complete) {
             return skip_to(cursor, self.complete);
         }
@@ -326,7 +325,7 @@ impl Files {
                 return skip_to(cursor, next.unwrap_or(self.complete));
             }
         }
-        // The group that this node has left, at a later time or after a forced recovery.
+        // The cursor belongs to this node's former group, from after the split or after a forced recovery.
         let is_other_history = |next: u64| {
             index_of(next) <= index_of(after) || generation_of(next) != generation_of(after)
         };
@@ -336,7 +335,7 @@ impl Files {
         }
     }
 
-    /// Reads a piece of the file in which the place is.
+    /// Reads the next block of the cursor's file.
     fn read_next(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
         let mut after = cursor.after.unwrap_or(self.complete);
         let found = self
@@ -384,7 +383,7 @@ impl Files {
         Ok(())
     }
 
-    /// Bytes of a file from a place on, with one whole record at least.
+    /// Reads a block from offset `at`, extended to hold at least one complete record.
     fn read_block(&self, segment: FeedSegment, at: u64, end: u64) -> io::Result<Vec<u8>> {
         let other;
         let file = match (&self.open, self.segments.back()) {
@@ -425,7 +424,7 @@ mod tests {
         }
     }
 
-    /// All that comes behind a place, as indexes.
+    /// Reads the indexes of all changes after `cursor`.
     fn all(files: &mut Files, cursor: &mut Cursor) -> Result<Vec<u64>, Gone> {
         let mut indexes = Vec::new();
         loop {
@@ -456,13 +455,13 @@ mod tests {
         assert_eq!(all(&mut files, &mut from(3)), Err(Gone { first: 5 }));
         assert_eq!(all(&mut files, &mut from(20)), Ok(vec![]));
 
-        // From the checkpoint on, everything comes again.
+        // A restart replays everything after the checkpoint.
         let mut files = open();
         files.resume(8).unwrap();
         files.write(&[record(11, "other")], 11).unwrap();
         assert_eq!(all(&mut files, &mut from(4)), Ok(vec![5, 7, 11]));
 
-        // A file that cannot be read is missing for who wants it, and not for others.
+        // An unreadable file is a gap only for consumers that need it.
         let path = folder.path().join(format!("{:020}", 4));
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, vec![0; bytes.len()]).unwrap();
@@ -470,10 +469,10 @@ mod tests {
         files.write(&[record(12, "d")], 12).unwrap();
         assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
         fs::write(&path, &bytes).unwrap();
-        // One for which there was no room.
+        // An empty file, as left by a full disk.
         fs::write(folder.path().join(format!("{:020}", 2)), b"").unwrap();
 
-        // What the disk has lost is said.
+        // Data lost on disk is reported as a gap.
         fs::remove_file(folder.path().join(format!("{:020}", 11))).unwrap();
         fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
         let mut files = open();

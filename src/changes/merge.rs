@@ -10,11 +10,11 @@ pub(super) struct ChangeMerger {
     merge: Merge<ShardReport>,
     /// Each shard's log index at its first report.
     first: Vec<Option<u64>>,
-    /// Bytes of the parts that were consumed.
+    /// The size of the reports that were fully consumed.
     pub freed_bytes: usize,
 }
 
-/// What changed at a log index, as bytes that a record holds.
+/// The encoded changes of one log index.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MergedRecord {
     pub index: u64,

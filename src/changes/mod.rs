@@ -50,34 +50,34 @@ pub use writer::FeedWriter;
 
 use std::fmt;
 
-/// What happened at one log index, which is one point in time.
+/// The changes at one log index, which take effect atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// Place in the log. Who has dealt with it goes on behind it. In a partitioned cluster the group's id times
-    /// 10<sup>15</sup> is added, since log indexes repeat across groups. A forced recovery adds a multiple of
-    /// 2 × 10<sup>12</sup>, since they repeat after it too.
+    /// The log index. After processing this set, resume after it. A partitioned cluster adds the group id times
+    /// 10<sup>15</sup>, since log indexes repeat across groups. A forced recovery adds a multiple of 2 ×
+    /// 10<sup>12</sup>, since they repeat after it too.
     pub index: u64,
-    /// In the order in which they happened.
+    /// The changes, in execution order.
     pub changes: Vec<Change>,
 }
 
-/// What happened to a key.
+/// One event on a key or database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// 0 to 15.
     pub database: u8,
-    /// `None`: all keys of the database were removed (`flushdb`), or exchanged with another's (`swapdb`); or the group
-    /// gave away its slots from `SLOT` on (`split:SLOT`), or this node went with them (`group:SLOT`).
+    /// `None` if the database was flushed (`flushdb`) or swapped (`swapdb`), if the group gave away its slots from
+    /// `SLOT` on (`split:SLOT`), or if this node moved to the new group (`group:SLOT`).
     pub key: Option<Vec<u8>>,
-    /// What `notify-keyspace-events` calls it (`set`, `del`, `expired`); the command's name where it has no name for
-    /// it, as for an application's own.
+    /// The keyspace notification's event name (`set`, `del`, `expired`), or the command name if there is none, as for
+    /// custom commands.
     pub event: String,
 }
 
-/// Some changes are not kept, or not any more.
+/// The feed has a gap: some requested changes were never recorded or are no longer retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone {
-    /// The log index from which on there are all.
+    /// The first log index from which the feed is complete.
     pub first: u64,
 }
 

@@ -17,17 +17,16 @@ use super::files::Files;
 use super::merge::ChangeMerger;
 use super::position::Lineage;
 
-/// How often what was written is brought to the disk.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the thread is told.
+/// A message to the writer thread.
 pub(super) enum Message {
     Report(ShardReport),
     Request(FeedRequest),
     Shutdown,
 }
 
-/// A node's feed, for all who write and follow it.
+/// A handle to the node's feed, shared by shards and consumers.
 #[derive(Clone)]
 pub struct FeedWriter {
     sender: Sender<Message>,
@@ -38,10 +37,10 @@ pub struct FeedWriter {
 }
 
 impl FeedWriter {
-    /// Begins to keep the changes of `shards` shards in `folder`, in some `bytes_max` bytes.
+    /// Starts the writer for `shards` shards. It retains about `bytes_max` bytes in `folder`.
     ///
     /// # Errors
-    /// The folder cannot be used, or the system has no thread.
+    /// The folder is unusable, or the thread cannot be spawned.
     pub fn start(folder: &Path, bytes_max: u64, shards: usize) -> io::Result<FeedWriter> {
         let (sender, receiver) = unbounded();
         let queued_bytes = Arc::<AtomicUsize>::default();
@@ -65,7 +64,7 @@ impl FeedWriter {
         })
     }
 
-    /// What shard `shard` writes with.
+    /// Creates the change buffer of `shard`.
     pub fn change_buffer(&self, shard: usize) -> ChangeBuffer {
         ChangeBuffer::new(
             shard,
@@ -75,14 +74,14 @@ impl FeedWriter {
         )
     }
 
-    /// Follows what comes behind a log index, or from now on.
+    /// Creates a consumer of the changes after a log index, or from now on.
     pub fn consumer(&self, after: Option<u64>) -> Consumer {
         Consumer::new(self.sender.clone(), after, self.consumers.clone())
     }
 
-    /// Every core has ended. Waits until all is written.
+    /// Flushes the feed and joins the thread. Call after all cores have stopped.
     pub fn shutdown(&self) {
-        // It may have ended by itself.
+        // The thread may have exited already.
         let _ = self.sender.send(Message::Shutdown);
         let thread = self.thread.lock();
         if let Some(thread) = { thread }.take() {
@@ -95,15 +94,15 @@ impl FeedWriter {
 struct WriterThread {
     files: Files,
     merger: ChangeMerger,
-    /// Turns the log indexes of `merger` into the positions of `files`.
+    /// Maps the log indexes of `merger` to the positions of `files`.
     lineage: Lineage,
-    /// Those who wait for more.
+    /// Requests that wait for changes.
     requests: Vec<FeedRequest>,
-    /// Every shard has said from where on it tells.
+    /// Every shard has reported its start index.
     has_started: bool,
-    /// What stands up to this index is missing.
+    /// Changes up to this index are missing.
     lost: u64,
-    /// The disk gave an error last time.
+    /// The last step failed with an I/O error.
     has_failed: bool,
     queued_bytes: Arc<AtomicUsize>,
 }
@@ -118,7 +117,7 @@ impl WriterThread {
                         match message {
                             Message::Report(report) => self.add_report(report),
                             Message::Request(mut request) => {
-                                // What was told before this is not from now on.
+                                // A consumer that starts "now" skips the changes already reported.
                                 let after = &mut request.cursor.after;
                                 let now = self.merger.complete();
                                 *after = after.or(now.map(|now| self.lineage.position(now)));
@@ -136,7 +135,7 @@ impl WriterThread {
             if sync_due {
                 synced = Instant::now();
             }
-            // After an error it is tried again as seldom as that.
+            // After an error, retry only once per sync interval.
             if !self.has_failed || sync_due {
                 self.has_failed = match self.step(sync_due) {
                     Ok(()) => false,
@@ -159,7 +158,7 @@ impl WriterThread {
         self.merger.add(report);
     }
 
-    /// Writes what is complete, and answers.
+    /// Writes the changes of all complete log indexes, then responds to consumers.
     fn step(&mut self, sync_due: bool) -> io::Result<()> {
         let (Some(first), Some(complete)) = (self.merger.first(), self.merger.complete()) else {
             return Ok(());
@@ -168,7 +167,7 @@ impl WriterThread {
             self.files.resume(self.lineage.position(first))?;
             self.has_started = true;
         }
-        // What was taken out before an error is missing.
+        // Changes taken from the merger before an error are lost.
         let lost = self.lineage.position(match self.has_failed {
             true => self.lost.max(complete),
             false => self.lost,
@@ -194,7 +193,7 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Answers those for whom there is something, and those who do not wait.
+    /// Responds to the requests that have a result or may not wait.
     fn respond(&mut self) {
         for mut request in std::mem::take(&mut self.requests) {
             if request.response.is_canceled() {
@@ -205,7 +204,7 @@ impl WriterThread {
                 self.requests.push(request);
                 continue;
             }
-            // He has gone since.
+            // The consumer may have been dropped.
             let _ = request.response.send((result, request.cursor));
         }
     }

@@ -19,39 +19,38 @@ use super::run_writer::WrittenRuns;
 pub(super) const MANIFEST: &str = "manifest";
 pub(super) const NEWEST: &str = "newest";
 
-/// The row that [`advance_seqno`] writes.
+/// The dummy row that [`advance_seqno`] writes.
 const SEQNO_KEY: &str = "outrun";
 
-/// More than the numbers that creating one keyspace and removing those of a checkpoint take, at two for
-/// each.
+/// Exceeds the sequence numbers used by creating one keyspace and deleting all of a checkpoint's, at two each.
 const SEQNO_WRITES: usize = 64;
 
 const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
 
-/// Memory and journals of the storage engine, through which only the manifest goes.
+/// The cache and journals are small, since only the manifest uses them.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
 
-/// With one, a load without syncs starves the rotation of journals (3.8 GB were seen).
+/// With one worker, unsynced writes starve journal rotation, and the journals grow to gigabytes.
 const WORKER_THREADS: usize = 2;
 
 /// Written by the checkpoint thread, read by loads.
 pub(super) struct CheckpointDb {
     dir: PathBuf,
-    /// Never held while something blocks.
+    /// Never held across a blocking call.
     newest: Mutex<Option<Newest>>,
-    /// Absent after a failure, until somebody needs it again.
+    /// `None` after a failure, until the next use reopens it.
     database: Mutex<Option<Database>>,
 }
 
 struct Newest {
     meta: CheckpointMeta,
-    /// The rows of each layer, kept at hand. Absent after a failure, as the database is.
+    /// The open keyspace of each layer. `None` while the database is closed after a failure.
     images: Option<Vec<Keyspace>>,
 }
 
 impl CheckpointDb {
-    /// Opens the directory and removes what no manifest names.
+    /// Opens the directory and deletes the images that the manifest does not reference.
     pub fn open(dir: &Path) -> Result<CheckpointDb, Fatal> {
         let checkpoint_db = CheckpointDb {
             dir: dir.to_path_buf(),
@@ -69,22 +68,22 @@ impl CheckpointDb {
         Some(self.newest.lock().as_ref()?.meta.clone())
     }
 
-    /// The newest checkpoint with its rows, which stay readable while they are held. `None` also
-    /// after a failure.
+    /// Returns the newest checkpoint and its images, which stay readable while held. `None` if there is no checkpoint
+    /// or a failure has closed the database.
     pub fn pinned(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
         let newest = self.newest.lock();
         let newest = newest.as_ref()?;
         Some((newest.meta.clone(), newest.images.clone()?))
     }
 
-    /// As [`CheckpointDb::pinned`], opening the database where a failure closed it. Blocks.
+    /// Like [`CheckpointDb::pinned`], but reopens the database if a failure closed it. Blocks.
     pub fn images(&self) -> Result<Option<(CheckpointMeta, Vec<Keyspace>)>, Fatal> {
         self.database()?;
         Ok(self.pinned())
     }
 
-    /// The database, opened anew after a failure. What its manifest says then rules: the write of
-    /// one may have succeeded all the same. Blocks.
+    /// Returns the database, reopening it after a failure. The manifest is then reread, since a write reported as
+    /// failed may have succeeded. Blocks.
     fn database(&self) -> Result<Database, Fatal> {
         let mut guard = self.database.lock();
         if let Some(database) = &*guard {
@@ -98,7 +97,7 @@ impl CheckpointDb {
         Ok(guard.insert(database).clone())
     }
 
-    /// Lets go of a database that may be poisoned.
+    /// Closes a database that may be poisoned.
     pub fn discard(&self) {
         if let Some(newest) = &mut *self.newest.lock() {
             newest.images = None;
@@ -106,7 +105,7 @@ impl CheckpointDb {
         *self.database.lock() = None;
     }
 
-    /// An empty image for the rows of a checkpoint. Blocks.
+    /// Creates an empty image for a checkpoint's rows. Blocks.
     pub fn create_image(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
         let database = self.database().map_err(reopen_error)?;
         advance_seqno(&database)?;
@@ -116,8 +115,8 @@ impl CheckpointDb {
         Ok((database, image))
     }
 
-    /// Names a complete image in the manifest: from here on it is the newest. Where it is but a layer, it
-    /// stands on the newest before, at log index `since`. Blocks.
+    /// Records a complete image in the manifest, making it the newest. An incremental layer extends the previous
+    /// checkpoint, which must be at log index `since`. Blocks.
     pub fn publish(
         &self,
         (database, image): (&Database, &Keyspace),
@@ -182,12 +181,12 @@ impl CheckpointDb {
         &self.dir
     }
 
-    /// What the storage engine could not read, as an error of a start.
+    /// Converts a storage engine read error into a startup error.
     pub fn fatal(&self, error: fjall::Error) -> Fatal {
         fatal(&self.dir, error)
     }
 
-    /// Removes every image that the manifest does not name. Blocks.
+    /// Removes every image that the manifest does not reference. Blocks.
     pub fn sweep(&self) -> io::Result<()> {
         let database = self.database().map_err(reopen_error)?;
         let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
@@ -203,7 +202,7 @@ impl CheckpointDb {
     }
 }
 
-/// Rows are only ever read in order, and seldom: no filters, and runs stay as they are.
+/// Rows are read rarely and only in order, so filters and compaction are disabled.
 pub(super) fn image_options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .expect_point_read_hits(true)
@@ -213,10 +212,9 @@ pub(super) fn image_options() -> KeyspaceCreateOptions {
 /// Raises the storage engine's sequence numbers, durably, above those of every keyspace that was
 /// created or removed so far.
 ///
-/// The engine (fjall 3.1.13) keeps its list of keyspaces in rows with sequence numbers too, but on
-/// opening counts on from the numbers in the keyspaces alone. What it removed since the last write
-/// into one that stays has a higher number then; the next keyspace gets the number, and the
-/// identity, of the removed one, is hidden by its tombstone, and is gone at the next opening.
+/// fjall 3.1.13 stores its list of keyspaces in rows with sequence numbers, but recovers its counter from the user
+/// keyspaces alone. A deletion after the last write to a surviving keyspace is then ahead of the counter. The next
+/// keyspace would reuse the deleted one's id, be shadowed by its tombstone, and vanish on the next open.
 pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     let manifest = database
         .keyspace(MANIFEST, KeyspaceCreateOptions::default)
@@ -227,8 +225,7 @@ pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
     database.persist(PersistMode::SyncAll).map_err(io_error)
 }
 
-/// Syncs what was written, then has it moved from the journal into tables: those are what a start
-/// reads, and a journal that is damaged loses its tail silently.
+/// Syncs, then flushes the journal into tables, because a corrupt journal silently loses its tail at startup.
 pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
     database::flush(database, keyspace).map_err(io_error)
 }

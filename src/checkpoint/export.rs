@@ -1,5 +1,5 @@
-//! An image as a stream of pieces (`frame.rs`), for a follower: read on a thread of its own, taken
-//! on any executor.
+//! Streams a checkpoint to a follower as frames (`frame.rs`). A dedicated thread reads them, and any executor can poll
+//! the stream.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,11 +21,10 @@ use super::load::read;
 use super::meta::CheckpointMeta;
 use super::store::Store;
 
-/// The content of one checkpoint, piece by piece. It stays that checkpoint's however long it is
-/// held, also when newer ones are written. Nothing is read before the first poll. An error is the
-/// last item; the last piece says that the image was whole.
+/// A stream of one checkpoint's frames. The checkpoint stays pinned even when newer ones are written. Reading starts at
+/// the first poll. The stream ends with an error, or with an end frame if the checkpoint is intact.
 pub struct Export {
-    /// Until the first poll: what to read.
+    /// The checkpoint to read. Taken by the first poll.
     start: Option<PinnedCheckpoint>,
     pipe: Arc<Pipe>,
     crossing: WakeRegistration,
@@ -46,16 +45,16 @@ struct Pipe {
 #[derive(Default)]
 struct State {
     frames: VecDeque<Vec<u8>>,
-    /// The reader is through: with an error, or at the end.
+    /// The reader thread's result, once it has finished.
     end: Option<io::Result<()>>,
-    /// Nobody takes pieces any more.
+    /// The consumer has dropped the stream.
     dropped: bool,
     waker: Option<Waker>,
 }
 
 impl Store {
-    /// The newest checkpoint with its content. Does not block. `None` when there is none, or when
-    /// the storage engine failed and was not opened since.
+    /// Returns the newest checkpoint and a stream of its content, without blocking. `None` if there is no checkpoint,
+    /// or if the storage engine failed and has not been reopened.
     pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
         let (meta, images) = self.checkpoint_db().pinned()?;
         let start = PinnedCheckpoint {
@@ -72,7 +71,7 @@ impl Store {
     }
 }
 
-/// The content of one checkpoint, to be read on a thread that may wait. It stays that checkpoint's.
+/// A pinned checkpoint, to be read on a thread that may block.
 pub struct CheckpointScan(PinnedCheckpoint);
 
 impl Store {
@@ -88,12 +87,12 @@ impl Store {
 }
 
 impl CheckpointScan {
-    /// The log index at which the checkpoint is.
+    /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
         self.0.meta.origin.index
     }
 
-    /// Calls `sink` with its chunks, one after the other. Blocks until all is read.
+    /// Calls `sink` with each chunk in order. Blocks until all are read.
     ///
     /// # Errors
     /// As [`Store::load`], the sink's own included.
@@ -103,7 +102,7 @@ impl CheckpointScan {
             meta,
             images,
         } = self.0;
-        // One shard is read by one thread: the lock is never waited for.
+        // A single thread reads, so the lock is uncontended.
         let sink = Mutex::new(sink);
         let take = |_| {
             |chunk: Vec<u8>| {
@@ -145,7 +144,7 @@ impl Drop for Export {
         self.pipe.state.lock().dropped = true;
         self.pipe.not_full.notify_one();
         if let Some(checkpoint) = self.start.take() {
-            // The last hold on a superseded image removes its files: not on an executor.
+            // Dropping the last reference to a superseded image deletes its files, which must not block an executor.
             let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
         }
     }
@@ -161,7 +160,7 @@ impl PinnedCheckpoint {
     }
 
     fn read(&self, pipe: &Pipe) -> Result<(), Fatal> {
-        // One shard is read by one thread: the lock is never waited for.
+        // A single thread reads, so the lock is uncontended.
         let encoder = Mutex::<FrameEncoder>::default();
         let lock_encoder = || encoder.lock();
         pipe.put(lock_encoder().head())?;
@@ -187,7 +186,7 @@ impl PinnedCheckpoint {
 }
 
 impl Pipe {
-    /// Hands a piece over, waiting for room.
+    /// Queues a frame, blocking while the pipe is full.
     fn put(&self, frame: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         while state.frames.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {

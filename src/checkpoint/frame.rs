@@ -1,17 +1,17 @@
-//! Pieces: how the chunks of an image travel to another node.
+//! The frames in which a checkpoint's chunks are sent to another node.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 8 | XXH3-64 of the rest, seeded by that of the piece before (0 for the first) |
+//! | 8 | XXH3-64 of the rest, seeded with the previous frame's checksum (0 for the first) |
 //! | 1 | kind |
-//! | 8 | number of the piece, from 0 |
+//! | 8 | frame number, from 0 |
 //! | .. | kind 1, the first: version of this layout, 2; version of the chunks |
-//! | .. | kind 2, a part of a chunk that goes on in the next piece |
+//! | .. | kind 2, a part of a chunk that continues in the next frame |
 //! | .. | kind 3, the last part of a chunk, most often all of it |
 //! | .. | kind 4, the last: digest of all entries and the catalog, 24 |
 //!
-//! Numbers are little-endian. Checksums form a chain, so a piece fits only behind all those that
-//! were sent before it: one that is damaged, missing, or of another image is refused.
+//! Integers are little-endian. Checksums are chained, so a frame that is corrupt, out of sequence or from another
+//! checkpoint is rejected.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -28,17 +28,17 @@ const CHUNK: u8 = 3;
 const END: u8 = 4;
 
 const SUM_BYTES: usize = 8;
-/// Bytes before a piece's content.
+/// The size of a frame's header.
 const PREFIX_BYTES: usize = SUM_BYTES + 1 + 8;
 
-/// Cuts an image into pieces, and sums it up.
+/// Splits chunks into frames and computes their digest.
 #[derive(Default)]
 pub(super) struct FrameEncoder {
     chain: Chain,
     digest: Digest,
 }
 
-/// Where in the chain of checksums a stream stands.
+/// The last frame's checksum and the next frame's number.
 #[derive(Default, Clone, Copy)]
 struct Chain {
     sum: u64,
@@ -50,10 +50,10 @@ impl FrameEncoder {
         self.frame(HEAD, &[FRAME_VERSION, CHUNK_VERSION])
     }
 
-    /// The pieces of a chunk, in order.
+    /// Encodes a chunk as frames, in order.
     ///
     /// # Errors
-    /// When it is none.
+    /// The chunk is malformed.
     pub fn chunk<'c>(
         &'c mut self,
         chunk: &'c [u8],
@@ -97,40 +97,40 @@ fn digest_of(chunk: &[u8]) -> Result<Digest, ImageError> {
     Ok(digest)
 }
 
-/// Puts pieces back together.
+/// Reassembles chunks from frames.
 #[derive(Default)]
 pub(super) struct FrameDecoder {
     chain: Chain,
-    /// The chunk of which parts came.
+    /// The partially received chunk.
     chunk: Vec<u8>,
 }
 
-/// What a piece brought.
+/// The result of decoding one frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decoded {
     Head,
     Part,
     /// This chunk is complete.
     Chunk(Vec<u8>),
-    /// That was all, and this is its digest.
+    /// The end of the checkpoint, with its digest.
     End(Digest),
 }
 
 impl FrameDecoder {
-    /// Pieces taken so far.
+    /// The number of frames decoded so far.
     pub fn frames(&self) -> u64 {
         self.chain.number
     }
 
-    /// Bytes that wait for the rest of their chunk.
+    /// The size of the partially received chunk.
     pub fn bytes(&self) -> usize {
         self.chunk.len()
     }
 
-    /// Takes the next piece.
+    /// Decodes the next frame.
     ///
     /// # Errors
-    /// When it is damaged or does not fit behind the one before. It was not taken.
+    /// The frame is corrupt or out of sequence. The decoder is unchanged.
     pub fn decode(&mut self, frame: &Bytes) -> Result<Decoded, ImageError> {
         let mut reader = ImageReader::new(frame);
         let sum = reader.u64()?;

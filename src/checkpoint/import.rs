@@ -1,4 +1,4 @@
-//! A checkpoint that another node sends: its pieces checked and written as an image of this node.
+//! Receives another node's checkpoint: verifies its frames and writes them as a local image.
 
 use std::io;
 
@@ -13,25 +13,24 @@ use super::queue::PutError;
 use super::store::Store;
 use super::writer::{ChunkSink, Writer};
 
-/// A checkpoint that is being received. Dropped without [`Import::finish`] it is given up, and the
-/// one before stays.
+/// An incoming checkpoint. Dropping it without [`Import::finish`] aborts it and keeps the previous checkpoint.
 ///
-/// What waits for the disk is bounded as for a checkpoint of the node's own; in memory is at most
-/// one chunk more, which is as large as the largest entry.
+/// Memory use is bounded by the queue, as for a local checkpoint, plus one chunk, which can be as large as the largest
+/// entry.
 pub struct Import {
     writer: Writer,
     sink: ChunkSink,
     decoder: FrameDecoder,
-    /// What the sender had, once all came.
+    /// The sender's digest, once the end frame has arrived.
     expected_digest: Option<Digest>,
     sealed: bool,
 }
 
 impl Store {
-    /// Begins to take in a checkpoint of another node, of the state at `origin`. Does not block.
+    /// Starts receiving another node's checkpoint at `origin`. Does not block.
     ///
     /// # Errors
-    /// `WouldBlock` while another checkpoint is being written or cleared away.
+    /// `WouldBlock` while another checkpoint is being written or cleaned up.
     pub fn import(&self, origin: Origin) -> io::Result<Import> {
         let writer = self.start_with(origin, true)?;
         Ok(Import {
@@ -45,11 +44,11 @@ impl Store {
 }
 
 impl Import {
-    /// Takes pieces until the last one is in, then makes the rows durable and compares them with
-    /// what the sender announced. The checkpoint before stays the newest.
+    /// Receives all frames, makes the rows durable and verifies them against the sender's digest. Does not publish the
+    /// checkpoint.
     ///
     /// # Errors
-    /// When a piece is damaged or missing, or the disk fails: this can become no checkpoint.
+    /// A frame is corrupt or missing, or a write fails. The import cannot be finished.
     pub async fn receive_all(
         &mut self,
         mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
@@ -64,12 +63,12 @@ impl Import {
         self.seal().await
     }
 
-    /// Takes the next piece, waiting for room. Cancelled, it was not taken.
+    /// Receives the next frame, waiting for queue capacity. If cancelled, the frame is not consumed.
     ///
     /// # Errors
-    /// When the piece is damaged or none that can follow, or the disk fails.
+    /// The frame is corrupt or out of sequence, or a write fails.
     pub async fn receive(&mut self, frame: &Bytes) -> io::Result<()> {
-        // Only this feeds the checkpoint, so the room is still there behind the wait.
+        // This is the only producer, so the capacity is still available after the wait.
         self.sink
             .wait_for_capacity(self.decoder.bytes() + frame.len())
             .await;
@@ -99,11 +98,11 @@ impl Import {
         Ok(())
     }
 
-    /// Puts the checkpoint in the place of the one before: one write of the manifest, durable when
-    /// this resolves. Cancelled, it may or may not come to be; either is whole.
+    /// Replaces the previous checkpoint with one manifest write, which is durable when this resolves. If cancelled,
+    /// either the old or the new checkpoint remains, intact.
     ///
     /// # Errors
-    /// When pieces are missing. The one before is in place. A failed write is retried until the store is dropped.
+    /// Frames are missing; the previous checkpoint remains. A failed write is retried until the store is dropped.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         if !self.sealed {
             return Err(io::Error::other("the incoming checkpoint is incomplete"));

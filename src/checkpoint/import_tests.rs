@@ -1,4 +1,4 @@
-//! A checkpoint from one store to another, and to the shards of the node that received it.
+//! Tests of transferring a checkpoint between stores, and of loading it into running shards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use crate::value::chunk::{put_catalog, start_chunk};
 use super::tests::{crash_copy, load, model, write};
 use super::*;
 
-/// The pieces of a checkpoint of a store of its own, with what they make.
+/// Writes a checkpoint to a temporary store, and returns its metadata and frames.
 fn export_frames(seed: u64, index: u64, entries: u64) -> (CheckpointMeta, Vec<Bytes>) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
@@ -30,7 +30,7 @@ fn receive_all(import: &mut Import, frames: &[Bytes]) -> std::io::Result<()> {
     block_on(import.receive_all(stream::iter(frames.iter().cloned().map(Ok))))
 }
 
-/// Begins to receive, waiting until what the one before left is cleared away.
+/// Starts an import once the previous checkpoint is cleaned up.
 fn import(store: &Store, meta: &CheckpointMeta) -> Import {
     block_on(store.idle());
     store.import(meta.origin.clone()).unwrap()
@@ -79,7 +79,7 @@ fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
     }
     let mut import = import(&store, &meta);
     receive_all(&mut import, &frames).unwrap();
-    // Complete, and still not in place.
+    // Fully received, but not yet published.
     assert!(load(&store, 2).unwrap().unwrap().1 == local);
     let received = block_on(import.finish()).unwrap();
     assert_eq!(
@@ -89,7 +89,7 @@ fn a_corrupt_frame_fails_the_import_and_keeps_the_previous_checkpoint() {
     assert!(load(&store, 2).unwrap().unwrap().1 == model(2, 2000));
 }
 
-/// The pieces are whole, and the sender counted or summed wrongly: what it announced decides.
+/// Every frame is valid, but the sender's digest does not match their content.
 #[test]
 fn a_digest_mismatch_fails_the_import() {
     let (meta, good) = export_frames(2, 9, 200);
@@ -106,11 +106,11 @@ fn a_digest_mismatch_fails_the_import() {
             forged.extend(frames.map(Bytes::from));
         }
     }
-    // As if there had been more.
+    // Build an extra chunk.
     let mut chunk = Vec::new();
     start_chunk(&mut chunk);
     put_catalog(&mut chunk, b"catalog");
-    // Counted, and no piece of it cut.
+    // Add it to the digest without sending its frames.
     drop(encoder.chunk(&chunk).unwrap());
     forged.push(encoder.end().into());
     let mut import = import(&store, &meta);
@@ -187,7 +187,7 @@ fn imports_and_local_checkpoints_exclude_each_other() {
     write(&store, 5, &model(1, 10), 1);
 }
 
-/// What a shard of a running node takes, until it is told the end.
+/// Installs one shard's chunks until the reader reports completion or failure.
 fn load_shard(reader: &SnapshotReader, shard: usize, keyspace: &mut Keyspace) -> SnapshotPart {
     loop {
         match reader.take(shard) {
@@ -210,7 +210,7 @@ fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
         let reader = Arc::new(store.snapshot_reader(shards).unwrap());
         let mut keyspaces: Vec<Keyspace> = (0..shards).map(|_| Keyspace::new(1)).collect();
         let done = AtomicBool::new(false);
-        // All but the last take what there is, and are not told that it is over.
+        // The other shards load their chunks, but must not see completion before the last one does.
         let (last, others) = keyspaces.split_last_mut().unwrap();
         std::thread::scope(|scope| {
             for (shard, keyspace) in others.iter_mut().enumerate() {
@@ -263,7 +263,7 @@ fn a_snapshot_reader_failure_reaches_every_shard() {
     };
     assert_eq!(reason, "shard 1 cannot");
     assert!(block_on(reader.completed()).is_err());
-    // What nobody takes is not read to its end, and the store can go.
+    // Dropping an unconsumed reader stops its thread, so the store can be dropped.
     let unread = store.snapshot_reader(1).unwrap();
     block_on(unread.ready(0));
     drop((unread, reader));

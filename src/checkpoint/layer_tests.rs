@@ -1,4 +1,4 @@
-//! Checkpoints on checkpoints, against a model that forgets nothing.
+//! Tests of incremental checkpoints against an in-memory model.
 
 use crate::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
 use crate::rt::test_rng::TestRng;
@@ -13,7 +13,7 @@ use super::*;
 
 const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
 
-/// Changes, removes and adds a few keys, small ones and those of several rows.
+/// Changes, removes and adds a few keys, both small and multi-row ones.
 fn change(model: &mut Model, rng: &mut TestRng) {
     let values: Vec<_> = model.values().cloned().collect();
     let keys: Vec<_> = model.keys().cloned().collect();
@@ -34,7 +34,7 @@ fn change(model: &mut Model, rng: &mut TestRng) {
     }
 }
 
-/// Writes what changed, where the store lets; otherwise all of it.
+/// Writes an incremental checkpoint if the store allows one, otherwise a full one.
 fn write_changes(
     store: &Store,
     index: u64,
@@ -63,13 +63,13 @@ fn incremental_checkpoints_match_the_model() {
         let before = now.clone();
         change(&mut now, &mut rng);
         if rng.below(4) == 0 {
-            // One that comes to nothing is no part of any.
+            // An aborted checkpoint must leave no trace.
             let writer = start_checkpoint(&store, index);
             feed(&writer, &model(index, 100), None, 2);
             drop(writer);
             block_on(store.idle());
         }
-        // Emptied, or changed in a way that nobody has followed.
+        // Sometimes a database is flushed, or its changes are not tracked.
         let databases = match rng.below(4) {
             0 => {
                 now.retain(|(db, _), _| *db != 1);
@@ -109,7 +109,7 @@ fn incremental_checkpoints_match_the_model() {
     assert_eq!(images(dir.path()).len(), newest.layers.len());
 }
 
-/// A few changed keys cost a few rows, and layers do not pile up for ever.
+/// A few changed keys cost a few rows, and the number of layers is bounded.
 #[test]
 fn layer_size_is_proportional_to_the_changes() {
     let dir = tempfile::tempdir().unwrap();
@@ -138,7 +138,7 @@ fn a_crash_never_mixes_two_checkpoints() {
     let mut rng = TestRng(3);
     let mut now = model(1, 1000);
     write(&store, 1, &now, 2);
-    // Two layers, then a base that takes the place of all.
+    // Two layers, then a base that replaces everything.
     for (index, is_full) in [(2, false), (3, false), (4, true)] {
         let before = now.clone();
         change(&mut now, &mut rng);
@@ -173,7 +173,7 @@ fn a_missing_row_in_any_layer_is_detected() {
     }
     let is_removed = |row: &[u8]| row.starts_with(&REMOVED_SLOT.to_be_bytes());
     for (image, key, removal) in [
-        // Hidden, hiding, and what says that another is gone.
+        // A superseded row, the row that supersedes it, and a removal row.
         ("image-1", &b"key:10"[..], false),
         ("image-2", b"key:10", false),
         ("image-2", b"key:8", true),

@@ -1,4 +1,4 @@
-//! Reading an image back: shards in parallel, each its own slots.
+//! Loads a checkpoint, reading each shard's slots in parallel.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -17,43 +17,42 @@ use super::meta::{CheckpointMeta, image_name};
 use super::row::{LayerChecksum, META_SLOT, RowReader};
 use super::store::Store;
 
-/// Entries between two calls of a load's `progress`, of one thread.
+/// The number of entries between calls of `progress`.
 const PROGRESS_ENTRIES: u64 = 65_536;
 
-/// Whether a shard gets the entries first, or the other records, which have the number of entries of each database.
+/// Whether a shard gets its entries before or after the metadata records, which hold each database's entry count.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     EntriesFirst,
     CountsFirst,
 }
 
-/// What all threads of a load share.
+/// State shared by the threads of a load.
 struct Load<'l> {
     checkpoint_db: &'l CheckpointDb,
     meta: &'l CheckpointMeta,
-    /// Of each layer.
+    /// One per layer.
     images: &'l [Keyspace],
     min_layers: MinLayers,
     shards: usize,
     order: Order,
     next_shard: AtomicUsize,
     entries: AtomicU64,
-    /// Set when a thread failed: the others need not go on.
+    /// Set when a thread fails, so that the others stop.
     failed: AtomicBool,
     progress: &'l (dyn Fn(u64, u64) + Sync),
 }
 
 impl Store {
-    /// Reads the newest checkpoint, `None` when there is none, for a node of `shards` shards.
+    /// Loads the newest checkpoint for a node with `shards` shards. Returns `None` if there is none.
     ///
-    /// `sink(shard)` makes what takes that shard's chunks, in which every entry of the image comes
-    /// once, after all other records; it is called on a thread of the load, and may block there to hold the load back.
-    /// `progress(entries so far, of how many)` is called now and then, from any of the threads.
-    /// Blocks until all is read.
+    /// `sink(shard)` creates the consumer of that shard's chunks. Each entry is delivered once, after the metadata
+    /// records. Consumers run on the loader threads and may block to apply back-pressure. Any of these threads may call
+    /// `progress(loaded, total)` with entry counts. Blocks until the load ends.
     ///
     /// # Errors
-    /// `Corrupt`, with the row named, when the image is not what was written; the chunks before
-    /// were delivered. A sink's own error ends the load likewise.
+    /// `Corrupt`, naming the row, if verification fails; earlier chunks have already been delivered. An error from a
+    /// sink also ends the load.
     pub fn load<S>(
         &self,
         shards: usize,
@@ -72,7 +71,7 @@ impl Store {
     }
 }
 
-/// Reads an image and checks that it is whole, see [`Store::load`].
+/// Reads and verifies a checkpoint. See [`Store::load`].
 pub(super) fn read<S>(
     checkpoint_db: &CheckpointDb,
     meta: &CheckpointMeta,
@@ -146,7 +145,7 @@ fn add(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
 }
 
 impl Load<'_> {
-    /// One thread: shard after shard, until none is left. Answers which rows it has met, by layer.
+    /// Loads shards on this thread until none is left. Returns the checksum of the rows read, per layer.
     fn run<S>(&self, sink: &(impl Fn(usize) -> S + Sync)) -> Result<Vec<LayerChecksum>, Fatal>
     where
         S: FnMut(Vec<u8>) -> Result<(), Fatal>,
@@ -185,7 +184,7 @@ impl Load<'_> {
                 Merge::new(layers, self.images, &self.min_layers, slots).map_err(fault)?;
             let (mut reader, mut last) = (RowReader::default(), None);
             while let Some(row) = rows.next().map_err(fault)? {
-                // Of what is no entry each checkpoint has all.
+                // Every layer has all metadata records, so only the newest layer's apply.
                 if is_meta && row.layer + 1 < layers.len() {
                     continue;
                 }
@@ -209,7 +208,7 @@ impl Load<'_> {
             if let (Err(reason), Some(row)) = (reader.finish(), last) {
                 return Err(self.corrupt_row(row.layer, &row.key, &reason));
             }
-            // Every shard reads those, and they count once.
+            // Every shard reads the metadata rows; count them only once.
             if !is_meta || shard == 0 {
                 add(&mut checksums, &rows.checksums);
             }
@@ -220,7 +219,7 @@ impl Load<'_> {
         Ok(checksums)
     }
 
-    /// Counts a record; answers whether the shard gets it.
+    /// Updates the progress, and returns whether the shard needs this record.
     fn wants(&self, shard: usize, record: &Record<'_>) -> bool {
         match record {
             Record::Entry(_) => {
@@ -237,7 +236,7 @@ impl Load<'_> {
         }
     }
 
-    /// Whether every row was there that was written, and every entry that the shards had.
+    /// Verifies the row checksums and the entry count against the manifest.
     fn verify(&self, checksums: &[LayerChecksum]) -> Result<(), Fatal> {
         for (layer, found) in self.meta.layers.iter().zip(checksums) {
             if layer.checksum != *found {
@@ -294,7 +293,7 @@ impl Load<'_> {
     }
 }
 
-/// How a row is named to a person: slot, database, form, and what follows.
+/// Formats a row key for error messages.
 fn format_row_key(key: &[u8]) -> String {
     match key.split_first_chunk::<4>() {
         Some(([high, low, db, form], rest)) => format!(

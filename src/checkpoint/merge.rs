@@ -1,4 +1,4 @@
-//! The rows of all layers of an image, merged: of each key the newest.
+//! Merges the rows of a checkpoint's layers. The newest row of each key wins.
 
 use std::cmp::Ordering;
 use std::collections::binary_heap::PeekMut;
@@ -20,11 +20,11 @@ use super::row::{
     is_pack,
 };
 
-/// From which layer on rows count, by slot and database.
+/// The oldest layer that still applies, per slot and database.
 pub(super) struct MinLayers(Vec<[u8; DATABASES]>);
 
 impl MinLayers {
-    /// O(slots, databases and layers).
+    /// O(slots × databases × layers).
     pub fn new(layers: &[Layer]) -> MinLayers {
         let mut min_layers = vec![[0; DATABASES]; SLOTS];
         for (number, layer) in (0u8..).zip(layers).skip(1) {
@@ -45,7 +45,7 @@ impl MinLayers {
         MinLayers(min_layers)
     }
 
-    /// Whether an entry's row of a layer counts, or what removes an older one.
+    /// Whether `layer` still applies to the slot and database of this row key.
     fn applies(&self, layer: usize, key: &[u8]) -> bool {
         let Some(([high, low, db], _)) = key.split_first_chunk() else {
             return true;
@@ -56,14 +56,14 @@ impl MinLayers {
     }
 }
 
-/// A row that counts.
+/// A live row.
 pub(super) struct Row {
     pub key: UserKey,
     pub value: UserValue,
     pub layer: usize,
 }
 
-/// What went wrong in which layer, behind which row.
+/// A read error, with its layer and row.
 pub(super) struct RowError {
     pub layer: usize,
     pub row: UserKey,
@@ -71,21 +71,21 @@ pub(super) struct RowError {
 }
 
 pub(super) enum RowErrorKind {
-    /// The storage engine could not read on behind the row.
+    /// The storage engine failed to read past the row.
     Unreadable(fjall::Error),
-    /// The row is not what was written.
+    /// The row failed verification.
     Corrupt(ImageError),
 }
 
 /// One sorted stream of rows.
 struct Source {
     rows: fjall::Iter,
-    /// What `rows` reads.
+    /// The keyspace and key range that `rows` iterates over.
     range: Box<(Keyspace, Range<UserKey>)>,
     /// The next row.
     key: UserKey,
     value: UserValue,
-    /// Bytes of the key that do not count in the order.
+    /// The length of the key prefix that ordering ignores.
     prefix_bytes: usize,
     layer: usize,
 }
@@ -93,17 +93,17 @@ struct Source {
 /// The rows of a range of slots.
 pub(super) struct Merge<'l> {
     min_layers: &'l MinLayers,
-    /// The source with the lowest key on top, of equal ones the newest.
+    /// The source with the lowest key is on top; ties go to the newest layer.
     sources: BinaryHeap<Source>,
     last: Option<(UserKey, usize)>,
     /// The keys that layers set or remove in the last row's slot and database. Packs come after them.
     superseded: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
-    /// Of every row that was read, by layer.
+    /// The checksum of all rows read, per layer.
     pub checksums: Vec<LayerChecksum>,
 }
 
 impl<'l> Merge<'l> {
-    /// Begins to read `slots` of all layers, whose images are `images`.
+    /// Starts reading `slots` from all layers. `images` has one keyspace per layer.
     pub fn new(
         layers: &[Layer],
         images: &[Keyspace],
@@ -158,7 +158,7 @@ impl<'l> Merge<'l> {
         Ok(())
     }
 
-    /// The next row that counts, `None` behind the last.
+    /// Returns the next live row, or `None` at the end.
     pub fn next(&mut self) -> Result<Option<Row>, RowError> {
         while let Some(mut source) = self.sources.peek_mut() {
             let (layer, prefix_bytes) = (source.layer, source.prefix_bytes);
@@ -193,7 +193,7 @@ impl<'l> Merge<'l> {
         Ok(None)
     }
 
-    /// Whether a layer has set or removed `key`, which is in the `row` that came last.
+    /// Whether a layer has set or removed `key`, an entry of the `row` returned last.
     #[inline]
     pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
         !self.superseded.is_empty() && is_pack(&row.key) && self.superseded.contains(key)
@@ -201,7 +201,7 @@ impl<'l> Merge<'l> {
 }
 
 impl Source {
-    /// Reads the row behind the next and checks it.
+    /// Reads and verifies the row after `key`.
     fn read(
         &mut self,
         checksum: &mut LayerChecksum,
@@ -261,7 +261,7 @@ impl Ord for Source {
         let lower_key = || other.merged_key().cmp(self.merged_key());
         lower_key()
             .then(self.layer.cmp(&other.layer))
-            // An entry of the same layer came after it had gone.
+            // Within a layer, an entry wins over a removal: the key was recreated.
             .then(other.is_removal().cmp(&self.is_removal()))
     }
 }

@@ -1,4 +1,4 @@
-//! What is known of a checkpoint, and the manifest's row that says so.
+//! Checkpoint metadata, and its encoding as the manifest row.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -6,13 +6,13 @@
 //! | 1 | version of the chunks, [`CHUNK_VERSION`] |
 //! | 8 | generation |
 //! | 8, 8, 8 | term, leader, index |
-//! | 8 | seed of the tables |
+//! | 8 | hash table seed |
 //! | 8 | entries |
 //! | 1 | 1 if the log may end before it, as when it was received from another node |
 //! | 4, .. | length of the membership, the membership |
-//! | 2 | layers, the base counted |
-//! | .. | of each, the base first: generation, rows, sum of their checksums, bytes, 8 each; runs of removed keys, 2; where older layers count: how many times, 2, and each time databases, first slot, slot behind the last, 2 each |
-//! | 8 | XXH3-64 of all before |
+//! | 2 | number of layers, including the base |
+//! | .. | per layer, base first: generation, rows, sum of row checksums, bytes (8 each); runs of removed keys (2); number of inherited ranges (2); per range: database mask, first slot, exclusive end slot (2 each) |
+//! | 8 | XXH3-64 of all preceding bytes |
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,10 +24,10 @@ use super::row::LayerChecksum;
 
 const MANIFEST_VERSION: u8 = 3;
 
-/// To look at every key of a shard takes about as long as to write one key in so many.
+/// Scanning this many keys takes about as long as writing one.
 const SCANS_PER_WRITE: u64 = 8;
 
-/// Where in the log an image stands, and what else of the node's state belongs to it.
+/// A checkpoint's log position, and the other node state at that position.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Origin {
     pub term: u64,
@@ -36,7 +36,7 @@ pub struct Origin {
     pub index: u64,
     /// The membership at that entry. Opaque here.
     pub membership: Vec<u8>,
-    /// Fixes the order of the tables, so that cursors of SCAN outlive a restart.
+    /// The hash table seed, persisted so that `SCAN` cursors survive a restart.
     pub seed: u64,
 }
 
@@ -46,34 +46,34 @@ pub struct CheckpointMeta {
     pub origin: Origin,
     /// Higher than that of every complete checkpoint before it in this directory.
     pub generation: u64,
-    /// Entries of the image, those past their expiry but not yet removed included.
+    /// The number of entries, including expired ones not yet removed.
     pub entries: u64,
     /// This node's log may end before it: it came from another node, or was written while the log waited for space.
     pub received: bool,
-    /// What it is made of, the oldest first: a base, then what changed from one checkpoint to the next.
+    /// The base, then the incremental layers, oldest first.
     pub(super) layers: Vec<Layer>,
 }
 
-/// What one checkpoint wrote.
+/// The base or incremental layer that one checkpoint wrote.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Layer {
     pub generation: u64,
     pub checksum: LayerChecksum,
-    /// Bytes of all rows, before the storage engine's own overhead.
+    /// The size of all rows, excluding storage engine overhead.
     pub bytes: u64,
-    /// Runs of rows that name removed keys.
+    /// The number of sorted runs that hold removal rows.
     pub removed_runs: u16,
-    /// Where older layers count. Nowhere in a base.
+    /// The slots and databases in which older layers still apply. Empty for a base.
     pub inherited: Vec<InheritedRange>,
 }
 
 impl CheckpointMeta {
-    /// Bytes of all rows, those that newer ones hide included, before the storage engine's own overhead.
+    /// The size of all rows, including superseded ones and excluding storage engine overhead.
     pub fn bytes(&self) -> u64 {
         self.layers.iter().map(|layer| layer.bytes).sum()
     }
 
-    /// The part of them that this checkpoint wrote.
+    /// The size of the newest layer.
     pub fn written_bytes(&self) -> u64 {
         self.layers.last().map_or(0, |layer| layer.bytes)
     }
@@ -86,7 +86,7 @@ impl CheckpointMeta {
             && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
     }
 
-    /// What the next checkpoint costs besides what changed until then, as bytes that are written.
+    /// Estimates the next checkpoint's fixed cost, excluding future changes, in equivalent bytes written.
     pub fn next_cost_bytes(&self) -> u64 {
         match self.allows_layer() {
             true => self.bytes() / SCANS_PER_WRITE,

@@ -1,41 +1,39 @@
-//! The durable image: a keyspace as it was at one position of the log, on disk in fjall.
+//! Checkpoints: the keyspace at one log index, stored in fjall.
 //!
-//! An image is a base and a few layers on it. A checkpoint writes what changed since the one before, and
-//! which keys are gone: a layer. When the layers have become many or large ([`crate::limits`]), or a
-//! shard does not know what changed, it writes everything: a base.
+//! A checkpoint consists of a full base and a few incremental layers. A layer holds the keys changed or deleted since
+//! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::limits`]), or
+//! when a shard has not tracked its changes.
 //!
-//! Each is written beside those before it, in a keyspace of the storage engine of its own
-//! (`image-<generation>`). Only when all its rows are on disk does the manifest name it; only then is
-//! dropped what no longer counts. So there is a whole image at every moment, or none yet.
+//! Each base or layer has its own fjall keyspace, called an image (`image-<generation>`). The manifest references an
+//! image only after all its rows are durable, and obsolete images are deleted only after that. So after the first
+//! checkpoint, a complete one always exists.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
 //! | `image-<generation>` | slot, database, form, .. see `row.rs` | checksum, record of a chunk |
 //!
-//! Who reads an image merges the layers (`merge.rs`): of each key the newest row counts. What may differ
-//! from shard to shard, and from database to database, is whether older layers count there at all.
+//! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Whether older layers still apply is
+//! recorded per shard and database.
 //!
-//! Rows are in the order of slots, each with entries of one slot, so that a node with any number of
-//! shards, or a follower that takes over a range of slots, reads what it needs side by side.
+//! Rows are sorted by slot and each holds entries of one slot, so any number of shards, or a follower that takes over a
+//! slot range, can read their ranges in parallel.
 //!
-//! A checkpoint also comes from another node: an [`Export`] there, piece by piece (`frame.rs`), into
-//! an [`Import`] here, which writes an image like any other, and a [`SnapshotReader`] that hands it to the
-//! shards of the running node.
+//! To transfer a checkpoint, the sender's [`Export`] streams frames (`frame.rs`) to the receiver's [`Import`], which
+//! writes an ordinary image. A [`SnapshotReader`] then feeds it to the running shards.
 //!
 //! Invariants
 //! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
 //!   on the threads that a load, an export or a snapshot reader starts, and by [`Store::open`].
-//! - What waits for the thread is bounded in bytes ([`crate::limits::CHECKPOINT_QUEUE_BYTES`]);
-//!   who feeds it waits for room, without blocking.
-//! - Each row carries its checksum, a layer their number and sum, an image its number of entries. An
-//!   image that is not whole is refused with the row named, never repaired.
-//! - A checkpoint that fails leaves the one before as it was. The next attempt opens the storage
-//!   engine anew, since a failed write poisons it.
+//! - The thread's queue is bounded in bytes ([`crate::limits::CHECKPOINT_QUEUE_BYTES`]). Producers wait asynchronously
+//!   for capacity.
+//! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint an entry count. A
+//!   corrupt checkpoint is rejected with an error that names the row, and is never repaired.
+//! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
+//!   write poisons it.
 //!
-//! Not done here: when to write one, and what of the log can go then (`node/`); what the bytes of
-//! a record mean to a keyspace, and what changed in it (`keyspace/`). Layers are not merged on disk: the
-//! next base comes from the shards, which have it in memory.
+//! `node/` schedules checkpoints and purges the log; `keyspace/` interprets records and tracks changes. Layers are
+//! never compacted on disk: the shards write the next base from memory.
 
 #[cfg(not(feature = "sim"))]
 mod database;

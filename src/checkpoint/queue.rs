@@ -1,5 +1,5 @@
-//! Chunks on their way to the checkpoint's thread: bounded in bytes, fed from any executor
-//! without blocking, drained by a thread that does block.
+//! The queue of chunks for the checkpoint thread, bounded in bytes. Producers on any executor never block; the consumer
+//! does.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,30 +16,30 @@ use crate::value::Digest;
 
 use super::meta::CheckpointMeta;
 
-/// Why a chunk was not taken.
+/// The reason a chunk was not queued.
 #[derive(Debug)]
 pub enum PutError {
-    /// No room; here is the chunk back.
+    /// The queue is full. Returns the chunk.
     Full(Vec<u8>),
-    /// The checkpoint failed, for this reason, or was given up.
+    /// The checkpoint failed or was aborted.
     Failed(io::Error),
 }
 
-/// Where the outcome of a checkpoint goes.
+/// The channel for a checkpoint's result.
 pub(super) type Outcome = oneshot::Sender<io::Result<CheckpointMeta>>;
 
-/// What an image must come to, and where it is told whether it did.
+/// A request to verify an image: the expected digest and the channel for the result.
 pub(super) struct Seal {
     pub digest: Digest,
     pub outcome: oneshot::Sender<io::Result<()>>,
 }
 
-/// What the thread gets.
+/// A work item for the checkpoint thread.
 pub(super) enum Work {
     Chunk(Vec<u8>),
-    /// Every chunk is through: make the rows durable and compare them, and wait for the end.
+    /// All chunks are consumed: sync and verify the rows, then wait for `Finish` or `Abort`.
     Seal(Seal),
-    /// Every chunk is through: complete the checkpoint.
+    /// All chunks are consumed: publish the checkpoint.
     Finish(Outcome),
     Abort,
 }
@@ -53,15 +53,15 @@ enum End {
 struct State {
     chunks: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// To be done behind the chunks.
+    /// Processed after the queued chunks.
     seal: Option<Seal>,
     /// See [`Writer::mark_ahead_of_log`](super::Writer::mark_ahead_of_log).
     is_ahead_of_log: bool,
     /// No more chunks will come.
     end: Option<End>,
-    /// Nothing is taken any more, for this reason.
+    /// Once set, all further chunks are rejected with this error.
     failed: Option<(io::ErrorKind, String)>,
-    /// Who waits for room: at most one for each that feeds.
+    /// Producers waiting for capacity, at most one waker each.
     wakers: Vec<Waker>,
 }
 
@@ -94,7 +94,7 @@ impl Queue {
         self.state.lock().is_ahead_of_log
     }
 
-    /// Takes a chunk when there is room. One that is larger than all the room goes in alone.
+    /// Queues a chunk if it fits. An empty queue accepts a chunk of any size.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         let mut state = self.state.lock();
         if state.failed.is_some() || state.end.is_some() {
@@ -109,8 +109,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Resolves when a chunk of `bytes` would be taken, or refused for good. Room is not kept for
-    /// whom it wakes: try again.
+    /// Resolves when a chunk of `bytes` would fit or the queue is closed. Capacity is not reserved, so `try_put` may
+    /// still fail.
     pub async fn wait_for_capacity(&self, bytes: usize) {
         let capacity = poll_fn(|context| {
             let mut state = self.state.lock();
@@ -126,11 +126,11 @@ impl Queue {
         cross_thread(capacity).await;
     }
 
-    /// Has the image made durable and compared behind the chunks that are in.
+    /// Requests a sync and verification after the queued chunks.
     pub fn seal(&self, seal: Seal) {
         let mut state = self.state.lock();
         if state.failed.is_some() || state.end.is_some() {
-            // Nobody hears of it who does not wait any more.
+            // The receiver may have been dropped.
             let _ = seal.outcome.send(Err(state.failure()));
             return;
         }
@@ -160,7 +160,7 @@ impl Queue {
         matches!(self.state.lock().end, Some(End::Abort))
     }
 
-    /// Refuses everything from here on. Whoever waits for the outcome gets the error too.
+    /// Rejects all further work. A pending `finish` receives the error too.
     pub fn fail(&self, error: &io::Error) {
         let mut state = self.state.lock();
         state
@@ -169,7 +169,7 @@ impl Queue {
         state.abort();
     }
 
-    /// The next thing to do. Blocks.
+    /// Blocks until the next work item is available.
     pub fn take(&self) -> Work {
         let mut state = self.state.lock();
         loop {
@@ -184,7 +184,7 @@ impl Queue {
             match state.end.take() {
                 Some(End::Finish(outcome)) => return Work::Finish(outcome),
                 Some(End::Abort) => {
-                    // Stays, so that nothing more is taken.
+                    // Keep the state, so that later chunks are rejected.
                     state.end = Some(End::Abort);
                     return Work::Abort;
                 }
@@ -216,7 +216,7 @@ impl State {
     fn abort(&mut self) {
         self.chunks.clear();
         self.bytes = 0;
-        // Whoever waits for it hears that it was dropped.
+        // Dropping the sender cancels a pending seal.
         self.seal = None;
         if let Some(End::Finish(outcome)) = self.end.replace(End::Abort) {
             let _ = outcome.send(Err(self.failure()));
@@ -263,14 +263,14 @@ mod tests {
         assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
         assert!(queue.bytes() <= CHECKPOINT_QUEUE_BYTES);
         assert_eq!(chunk.len(), 100_000, "given back whole");
-        // Who waits is woken by room.
+        // Freed capacity wakes a waiting producer.
         let waiting = {
             let queue = queue.clone();
             std::thread::spawn(move || block_on(queue.wait_for_capacity(100_000)))
         };
         assert!(matches!(queue.take(), Work::Chunk(_)));
         waiting.join().unwrap();
-        // One that is larger than everything goes in alone.
+        // An oversized chunk is accepted only by an empty queue.
         let huge = vec![0; CHECKPOINT_QUEUE_BYTES + 1];
         assert!(matches!(
             queue.try_put(huge.clone()),
@@ -280,7 +280,7 @@ mod tests {
             queue.take();
         }
         queue.try_put(huge).unwrap();
-        // Who waits is woken by a failure, and so is who waits for the outcome.
+        // A failure wakes producers and fails `finish`.
         let waiting = {
             let queue = queue.clone();
             std::thread::spawn(move || block_on(queue.wait_for_capacity(1)))

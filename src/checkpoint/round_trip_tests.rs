@@ -1,4 +1,4 @@
-//! The whole way: shards captured under writes, stored, loaded by other shards.
+//! End-to-end test: captures shards during writes, stores them and loads them with another shard count.
 
 use std::sync::Mutex;
 

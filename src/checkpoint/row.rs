@@ -2,27 +2,26 @@
 //!
 //! | key bytes | meaning |
 //! |---|---|
-//! | 2 | slot, big-endian; [`META_SLOT`] for what is of no slot; [`REMOVED_SLOT`] for removed keys |
+//! | 2 | slot, big-endian; [`META_SLOT`] for metadata records; [`REMOVED_SLOT`] for removed keys |
 //! | 1 | database |
 //! | 1 | form |
 //! | .. | form 0, an entry: its name |
 //! | 8, 4 | form 1, part of a long record: number of the record, number of the part, both big-endian |
-//! | 8 | form 2, a record that is no entry: its number, big-endian |
+//! | 8 | form 2, a metadata record: its number, big-endian |
 //! | 8 | form 3, a pack: its number, big-endian |
 //!
-//! The row of a removed key has behind its slot the number of a run, 2 bytes, and then what the row of
-//! its entry would have. Runs overlap, and may name a key that the same layer has an entry of: that one
-//! counts.
+//! A removal row's key is [`REMOVED_SLOT`], a run number (2 bytes), then the row key of the removed entry. Runs
+//! overlap. If a layer has both a removal and an entry for a key, the entry wins.
 //!
 //! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
 //! row. Only a base has packs, from cluster version 2 on. A layer's row of the same key supersedes a packed entry.
 //!
-//! An entry's name is its key. Where that is too long for a row, it is the front of it and the SHA-256
-//! of the whole. Numbers are unique in a directory.
+//! An entry's name is its key or, if that is too long for a row, a prefix followed by the key's SHA-256. Record numbers
+//! are unique within a directory.
 //!
-//! A value is XXH3-64 of the rest, seeded by that of the row's key, then the rest: a record of a chunk,
-//! or a part of one. Of an entry whose record is too long for a row it is a byte 0 and the number of the
-//! record; the first of the record's parts begins with the length of all, 8 bytes.
+//! A value is the XXH3-64 of its content, seeded with the hash of the row key, then the content: a chunk record or a
+//! part of one. If an entry's record is too long for one row, the content is a zero byte and the record number. The
+//! first part of such a record starts with the total length (8 bytes).
 
 use std::collections::HashSet;
 use std::ops::AddAssign;
@@ -35,16 +34,16 @@ use crate::slot::{SLOTS, slot_of};
 use crate::value::ImageError;
 use crate::value::chunk::{Record, read_record};
 
-/// Stands where a slot would, behind all of them.
+/// The pseudo-slot of metadata records. Sorts after all real slots.
 pub(super) const META_SLOT: u16 = SLOTS as u16;
 
-/// Stands where a slot would, behind everything else.
+/// The pseudo-slot of removal rows. Sorts last.
 pub(super) const REMOVED_SLOT: u16 = META_SLOT + 1;
 
-/// Bytes of a removed key's row before what its entry's row would have.
+/// The bytes of a removal row's key that precede the entry's row key.
 pub(super) const REMOVED_PREFIX_BYTES: usize = 4;
 
-/// Longest key of an entry that is its name. The storage engine takes keys of 65535 bytes.
+/// The longest key that is stored verbatim in a row key. The storage engine's limit is 65535 bytes.
 const KEY_BYTES_MAX: usize = 60_000;
 
 const ENTRY: u8 = 0;
@@ -55,15 +54,15 @@ const PACK: u8 = 3;
 /// Bytes of a row's slot and database.
 pub(super) const GROUP_BYTES: usize = 3;
 
-/// Stands where a record's kind would: the record is elsewhere.
+/// Replaces the record kind in a reference to a multi-part record.
 const LONG: u8 = 0;
 
 const CHECKSUM_BYTES: usize = 8;
 
-/// What a row's key begins with, in the order of rows.
+/// The prefix of a row key. Sorts in row order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowPrefix {
-    /// Zeros behind the length.
+    /// Zero-padded after `length`.
     head: [u8; 12],
     length: u8,
 }
@@ -82,27 +81,27 @@ impl RowPrefix {
         self
     }
 
-    /// Of an entry. Its name follows.
+    /// The prefix of an entry's row. The name follows.
     pub fn of_entry(db: u8, key: &[u8]) -> RowPrefix {
         RowPrefix::new(slot_of(key), db, ENTRY)
     }
 
-    /// Of an entry that goes into a pack, whose number follows.
+    /// The prefix of a pack. The pack number follows.
     pub fn of_packed(db: u8, key: &[u8]) -> RowPrefix {
         RowPrefix::new(slot_of(key), db, PACK)
     }
 
-    /// Of an entry's record that is too long for one row. The numbers of its parts follow.
+    /// The prefix of a multi-part record. The part number follows.
     pub fn of_parts(db: u8, key: &[u8], number: u64) -> RowPrefix {
         RowPrefix::new(slot_of(key), db, PART).numbered(number)
     }
 
-    /// Of a record that is no entry.
+    /// The key of a metadata record.
     pub fn of_meta(db: u8, number: u64) -> RowPrefix {
         RowPrefix::new(META_SLOT, db, META).numbered(number)
     }
 
-    /// Of a removed key. Its name follows.
+    /// The prefix of a removal row. The name follows.
     pub fn of_removed(run: u16, db: u8, key: &[u8]) -> RowPrefix {
         let mut head = [0; 12];
         head[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
@@ -116,7 +115,7 @@ impl RowPrefix {
     }
 }
 
-/// The name of a key that is too long to be one; `None` where the key is its own.
+/// The shortened name of an overlong key, or `None` if the key is stored verbatim.
 pub(super) fn long_name(key: &[u8]) -> Option<Vec<u8>> {
     let front = key
         .get(..KEY_BYTES_MAX)
@@ -133,13 +132,12 @@ pub(super) fn is_pack(key: &[u8]) -> bool {
     key.get(GROUP_BYTES) == Some(&PACK)
 }
 
-/// Whether a record has to be in parts.
+/// Whether a record must be split across rows.
 pub(super) fn is_long(record: &[u8]) -> bool {
     record.len() > CHECKPOINT_ROW_BYTES
 }
 
-/// Which rows a layer has: their number, and the sum of their checksums, which wraps. A row that is
-/// missing changes it.
+/// A layer's row count and the wrapping sum of its row checksums. Detects missing rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct LayerChecksum {
     pub rows: u64,
@@ -153,7 +151,7 @@ impl AddAssign for LayerChecksum {
     }
 }
 
-/// Makes rows, and counts them.
+/// Encodes rows and accumulates their checksum.
 #[derive(Default)]
 pub(super) struct RowWriter {
     pub checksum: LayerChecksum,
@@ -164,7 +162,7 @@ pub(super) struct RowWriter {
 }
 
 impl RowWriter {
-    /// Gives `emit` one row: its key from `prefix` and `name`, its value from `content`.
+    /// Emits one row, with a key of `prefix` and `name`, and `content` as its value.
     fn row<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -187,7 +185,7 @@ impl RowWriter {
         emit(&self.key, &self.value)
     }
 
-    /// The row of a whole record, or, with no content, of a removed key.
+    /// Emits a single-row record, or a removal row if `record` is empty.
     pub fn record<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -198,7 +196,7 @@ impl RowWriter {
         self.row(prefix, name, [record, &[]], &mut emit)
     }
 
-    /// The row of an entry whose record is at the place of `number`.
+    /// Emits an entry row that refers to multi-part record `number`.
     pub fn reference<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -209,7 +207,7 @@ impl RowWriter {
         self.row(prefix, name, [&[LONG], &number.to_le_bytes()], &mut emit)
     }
 
-    /// The rows of a record in parts, in their order.
+    /// Emits the rows of a multi-part record in order.
     pub fn parts<E>(
         &mut self,
         prefix: &RowPrefix,
@@ -229,10 +227,10 @@ fn checksum(key: &[u8], content: &[u8]) -> u64 {
     xxh3_64_with_seed(content, xxh3_64(key))
 }
 
-/// Checks a row; answers its share of its layer's tally.
+/// Verifies a row and returns its contribution to the layer's checksum.
 ///
 /// # Errors
-/// When it is damaged.
+/// The row is corrupt.
 pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
     let (sum, content) = value
         .split_first_chunk::<CHECKSUM_BYTES>()
@@ -244,12 +242,12 @@ pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageErro
     Ok(LayerChecksum { rows: 1, sum })
 }
 
-/// Puts the rows of an image, in their order and checked, back together to records.
+/// Reassembles records from verified, sorted rows.
 #[derive(Default)]
 pub(super) struct RowReader {
-    /// Numbers of records whose parts are still to come.
+    /// The numbers of referenced records whose parts have not been read yet.
     awaited: HashSet<u64>,
-    /// The record whose parts are coming.
+    /// The multi-part record being reassembled.
     parts: Option<Parts>,
 }
 
@@ -261,10 +259,10 @@ struct Parts {
 }
 
 impl RowReader {
-    /// Takes the next row; gives `emit` the record that it completes.
+    /// Consumes the next row and emits the records that it completes.
     ///
     /// # Errors
-    /// When the row does not follow the one before, or holds what it should not.
+    /// The row is out of sequence or malformed.
     pub fn read(
         &mut self,
         key: &[u8],
@@ -319,7 +317,7 @@ impl RowReader {
         let part = u32::from_be_bytes(part);
         let mut content = content;
         if part == 0 {
-            // Nobody awaits what a newer row of the entry hides.
+            // Skip an unreferenced record: a newer row has superseded its entry.
             if !self.awaited.remove(&number) {
                 return Ok(());
             }
@@ -360,7 +358,7 @@ impl RowReader {
         }
     }
 
-    /// To be called at the end.
+    /// Checks for incomplete records after the last row.
     ///
     /// # Errors
     /// When parts of an entry are missing.

@@ -26,24 +26,24 @@ pub(super) struct RunWriter<'d> {
     image: &'d Keyspace,
     layer: Layer,
     run: Run,
-    /// Memory of a run.
+    /// The memory limit of a run.
     run_bytes: usize,
     rows: RowWriter,
-    /// The last number that told records apart. Other generations have others.
+    /// The last record number assigned. Each generation has its own range.
     number: u64,
     digest: Digest,
-    /// Entries that the shards said there are.
+    /// The entry count that the shards reported.
     expected_entries: u64,
     /// Short entries go into packs.
     packs: bool,
 }
 
-/// What was written.
+/// A summary of the written layer.
 #[derive(Clone)]
 pub(super) struct WrittenRuns {
-    /// Of what was written, not of older layers.
+    /// Covers this layer only.
     pub digest: Digest,
-    /// Of the whole image.
+    /// Covers all layers.
     pub entries: u64,
     pub layer: Layer,
 }
@@ -57,7 +57,7 @@ struct Run {
     has_removed: bool,
 }
 
-/// Rows to be made of a run's chunks.
+/// A pending row, which points into the run's chunks.
 struct Item {
     prefix: RowPrefix,
     name: Span,
@@ -66,16 +66,16 @@ struct Item {
 
 enum Content {
     Record(Span),
-    /// A record in parts: where it begins.
+    /// The start of a multi-part record.
     Parts(Span),
-    /// The number of a record in parts.
+    /// The number of a multi-part record.
     Reference(u64),
     Removed,
     /// A record in the pack of its neighbours.
     Packed(Span),
 }
 
-/// Bytes of one of a run's chunks: of what fits into a row.
+/// A byte range in one of a run's chunks. `bytes` is meaningful only for data that fits in one row.
 #[derive(Clone, Copy, Default)]
 struct Span {
     chunk: u32,
@@ -86,7 +86,7 @@ struct Span {
 const _: () = assert!(size_of::<Item>() <= 56);
 
 impl<'d> RunWriter<'d> {
-    /// Begins an empty image, or a layer, of this generation.
+    /// Starts an empty base or layer for `generation`.
     pub fn new(image: &'d Keyspace, generation: u64, packs: bool) -> Self {
         let run_bytes = (memory::in_use() / CHECKPOINT_RUN_DIVISOR) as usize;
         RunWriter {
@@ -174,13 +174,13 @@ impl<'d> RunWriter<'d> {
             .add(prefix, Span::default(), Content::Record(record));
     }
 
-    /// Makes the rows durable. A second call has nothing left to do.
+    /// Makes the rows durable. Idempotent.
     ///
     /// # Errors
     /// When they cannot be written, or when entries are missing.
     pub fn complete(&mut self) -> io::Result<WrittenRuns> {
         let (found, announced) = (self.digest.entries(), self.expected_entries);
-        // A layer may do with fewer.
+        // An incremental layer may hold fewer entries than the total.
         if found > announced || (found < announced && self.layer.inherited.is_empty()) {
             return Err(io::Error::other(format!(
                 "captured {found} entries, expected {announced}: this is a bug"
@@ -220,7 +220,7 @@ impl<'d> RunWriter<'d> {
             previous = Some(item);
             let emit = |key: &[u8], value: &[u8]| tables.write(key, value);
             let written = match item.content {
-                // It came again in between.
+                // The key was removed, recreated and removed again.
                 Content::Removed if is_duplicate => Ok(()),
                 _ if is_duplicate => {
                     let reason = "an entry was captured twice: this is a bug";
@@ -256,7 +256,7 @@ impl<'d> RunWriter<'d> {
             written.map_err(io_error)?;
         }
         self.layer.removed_runs += run.has_removed as u16;
-        // Room for the next run, which would else be copied as it grows.
+        // Reuse the allocation for the next run.
         run.items.clear();
         self.run.items = run.items;
         tables.finish().map_err(io_error)
@@ -264,7 +264,6 @@ impl<'d> RunWriter<'d> {
 }
 
 impl Run {
-    /// In bytes.
     fn memory_bytes(&self) -> usize {
         self.bytes + self.items.len() * size_of::<Item>()
     }
@@ -286,8 +285,8 @@ impl Span {
         bytes.unwrap_or_default()
     }
 
-    /// The name of a key that stands `at` bytes into the record of this span. One that had to be made
-    /// comes behind the chunk, as one of its own.
+    /// Returns the span of the name for the key at offset `at` in this record. A shortened name is pushed to
+    /// `long_names`, which the caller appends after this chunk.
     fn key(self, at: usize, key: &[u8], long_names: &mut Vec<Vec<u8>>) -> Span {
         let Some(name) = long_name(key) else {
             return Span {

@@ -1,7 +1,6 @@
-//! Checkpoints in a simulation: as the [`Store`] on a disk, in memory, with a disk's delays and
-//! without threads.
+//! The simulator's checkpoint [`Store`]: in memory, with disk delays and without threads.
 //!
-//! What stands in a [`CheckpointDb`] is durable; what was begun and not completed is gone with the process.
+//! The content of a [`CheckpointDb`] is durable. An unfinished checkpoint is lost when the process exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -43,7 +42,7 @@ struct Busy {
     wakers: Mutex<Vec<Waker>>,
 }
 
-/// A checkpoint under way.
+/// A checkpoint being written.
 struct PendingCheckpoint {
     origin: Origin,
     received: bool,
@@ -56,7 +55,7 @@ struct PendingCheckpoint {
 }
 
 impl PendingCheckpoint {
-    /// Puts the checkpoint in the place of the one before, or on it.
+    /// Replaces the previous checkpoint, or merges this layer into it.
     fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
         let mut checkpoint_db = self.checkpoint_db.0.lock();
         let previous = checkpoint_db.as_ref();
@@ -90,7 +89,7 @@ impl PendingCheckpoint {
     }
 }
 
-/// What a checkpoint holds, put together.
+/// The merged content of a checkpoint.
 #[derive(Default)]
 struct Image {
     /// Records of entries, by database and key.
@@ -101,7 +100,7 @@ struct Image {
 }
 
 impl Image {
-    /// Takes what the shards have brought.
+    /// Adds the shards' chunks.
     fn add_chunks(
         &mut self,
         chunks: &[Bytes],
@@ -129,7 +128,7 @@ impl Image {
         Ok(())
     }
 
-    /// Takes what still counts of the checkpoint before.
+    /// Adds the previous checkpoint's entries that still apply.
     fn inherit(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
         for chunk in chunks {
             each_record(chunk, |record, bytes| {
@@ -209,7 +208,7 @@ fn part_of(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>>
 }
 
 impl Store {
-    /// For who has no simulation: an empty one.
+    /// Returns an empty store, for callers outside a simulation.
     ///
     /// # Errors
     /// None.
@@ -227,7 +226,7 @@ impl Store {
     }
 
     /// # Errors
-    /// Where the image is damaged.
+    /// The image is corrupt.
     pub fn load<S>(
         &self,
         shards: usize,
@@ -319,7 +318,7 @@ impl Store {
     }
 
     /// # Errors
-    /// When there is no checkpoint, or it is damaged.
+    /// There is no checkpoint, or it is corrupt.
     pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
         let checkpoint_db = self.checkpoint_db.0.lock().clone();
         let none = || io::Error::other("there is no checkpoint to read");
@@ -349,19 +348,19 @@ impl Store {
 }
 
 impl CheckpointScan {
-    /// The log index at which the checkpoint is.
+    /// The checkpoint's log index.
     pub fn index(&self) -> u64 {
         self.index
     }
 
     /// # Errors
-    /// The sink's.
+    /// Any error from `sink`.
     pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
         self.chunks.into_iter().try_for_each(sink)
     }
 }
 
-/// A checkpoint's content, piece by piece: its digest, then its chunks.
+/// A stream of a checkpoint's digest, then its chunks.
 pub struct Export {
     frames: std::vec::IntoIter<Bytes>,
 }
@@ -381,7 +380,7 @@ pub struct Import {
 
 impl Import {
     /// # Errors
-    /// When it is not what was announced.
+    /// The content does not match the sender's digest.
     pub async fn receive_all(
         &mut self,
         mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
@@ -401,7 +400,7 @@ impl Import {
     }
 
     /// # Errors
-    /// If what was received is damaged.
+    /// The received data is corrupt.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         self.writer.finish().await
     }
@@ -410,7 +409,7 @@ impl Import {
 /// A checkpoint that is being written.
 pub struct Writer(Arc<PendingCheckpoint>);
 
-/// Brings chunks to it.
+/// Submits chunks to a [`Writer`].
 #[derive(Clone)]
 pub struct ChunkSink(std::sync::Weak<PendingCheckpoint>);
 
@@ -424,7 +423,7 @@ impl Writer {
     }
 
     /// # Errors
-    /// Where what was fed is damaged, or the disk is full.
+    /// A chunk is corrupt, or the disk is full.
     pub async fn finish(self) -> io::Result<CheckpointMeta> {
         disk_delay(20_000).await;
         match self.0.received {
@@ -434,7 +433,7 @@ impl Writer {
         self.0.ended.store(true, Ordering::Relaxed);
         let chunks = std::mem::take(&mut *self.0.chunks.lock());
         let meta = self.0.publish(&chunks)?;
-        // The crash that comes now finds it complete.
+        // A crash during this delay leaves the checkpoint complete but unacknowledged.
         disk_delay(500).await;
         Ok(meta)
     }
@@ -443,13 +442,13 @@ impl Writer {
 }
 
 impl ChunkSink {
-    /// The log index of the checkpoint before, where only what changed since need be brought.
+    /// The previous checkpoint's log index, if this one may be incremental.
     pub fn since(&self) -> Option<u64> {
         self.0.upgrade()?.since
     }
 
     /// # Errors
-    /// [`PutError::Failed`] where the checkpoint was given up.
+    /// [`PutError::Failed`] if the checkpoint was aborted.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         match self.0.upgrade() {
             Some(pending) if !pending.ended.load(Ordering::Relaxed) => {

@@ -21,16 +21,15 @@ pub struct SnapshotReader {
     shared: Arc<Shared>,
 }
 
-/// What a shard gets.
+/// The result of polling for a shard's next chunk.
 #[derive(Debug)]
 pub enum SnapshotPart {
     Chunk(Vec<u8>),
-    /// The next chunk is not there yet, or another shard is not through: wait for
-    /// [`SnapshotReader::ready`].
+    /// The next chunk is not ready, or another shard is still loading. Wait for [`SnapshotReader::ready`].
     Pending,
-    /// Every shard has all of its part.
+    /// Every shard has loaded its part.
     Complete,
-    /// The image is damaged, or a shard could not take it in. What was taken must not be shown.
+    /// The image is corrupt, or a shard failed to load it. The data loaded so far must not be served.
     Failed(String),
 }
 
@@ -43,10 +42,10 @@ struct Shared {
 #[derive(Default)]
 struct State {
     queues: Vec<ShardQueue>,
-    /// The image was read to its end and is whole.
+    /// The entire image has been read and verified.
     is_verified: bool,
     failed: Option<String>,
-    /// Nobody takes chunks any more.
+    /// The reader has been dropped.
     dropped: bool,
     wakers: Vec<Waker>,
 }
@@ -54,16 +53,16 @@ struct State {
 #[derive(Default)]
 struct ShardQueue {
     chunks: VecDeque<Vec<u8>>,
-    /// The shard came back for more when there was none.
+    /// The shard has polled again after its last chunk.
     is_done: bool,
 }
 
 #[cfg(not(feature = "sim"))]
 impl super::Store {
-    /// Reads the newest checkpoint for the shards of a node, each its part. Does not block.
+    /// Starts streaming the newest checkpoint to `shards` shards. Does not block.
     ///
     /// # Errors
-    /// When there is no checkpoint, or no thread for it.
+    /// There is no checkpoint, or the thread cannot be spawned.
     pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
         let (meta, images) = self
             .checkpoint_db()
@@ -110,7 +109,7 @@ impl SnapshotReader {
         SnapshotReader { shared }
     }
 
-    /// What is there for `shard`. To come back means that it has taken in all it was given.
+    /// Polls for the next chunk of `shard`. Each call confirms that the shard has loaded all earlier chunks.
     pub fn take(&self, shard: usize) -> SnapshotPart {
         let mut state = self.shared.state.lock();
         if let Some(reason) = &state.failed {
@@ -133,7 +132,7 @@ impl SnapshotReader {
         }
     }
 
-    /// A shard cannot take in what it was given: nobody may show any of it.
+    /// Reports that a shard failed to load a chunk, which fails the load for all shards.
     pub fn fail(&self, reason: String) {
         let mut state = self.shared.state.lock();
         state.fail(reason);
@@ -141,7 +140,7 @@ impl SnapshotReader {
         self.shared.not_full.notify_all();
     }
 
-    /// Resolves when `shard` would not be told [`SnapshotPart::Pending`]. Cancel-safe.
+    /// Resolves when `shard` should poll again after [`SnapshotPart::Pending`]. Cancel-safe.
     pub async fn ready(&self, shard: usize) {
         self.shared
             .wait(|state| {
@@ -153,10 +152,10 @@ impl SnapshotReader {
             .await;
     }
 
-    /// Resolves when every shard has all of its part.
+    /// Resolves when every shard has loaded its part.
     ///
     /// # Errors
-    /// When the image is damaged, or a shard could not take it in.
+    /// The image is corrupt, or a shard failed to load it.
     pub async fn completed(&self) -> io::Result<()> {
         let wait = self.shared.wait(|state| match &state.failed {
             Some(reason) => Some(Err(io::Error::other(reason.clone()))),
@@ -174,7 +173,7 @@ impl Drop for SnapshotReader {
 }
 
 impl Shared {
-    /// Hands a chunk over, waiting for room.
+    /// Queues a chunk, blocking while the shard's queue is full.
     fn put(&self, shard: usize, chunk: Vec<u8>) -> Result<(), Fatal> {
         let mut state = self.state.lock();
         let is_stopped = |state: &State| state.dropped || state.failed.is_some();
@@ -212,7 +211,7 @@ impl State {
         self.failed.is_none() && self.is_verified && self.queues.iter().all(|queue| queue.is_done)
     }
 
-    /// The first reason counts.
+    /// Keeps only the first reason.
     fn fail(&mut self, reason: String) {
         self.failed.get_or_insert(reason);
     }

@@ -24,12 +24,12 @@ use super::queue::{Queue, Work};
 use super::run_writer::RunWriter;
 use super::writer::Writer;
 
-/// The checkpoints of one node. Any thread; one at a time is written.
+/// A node's checkpoints. Thread-safe; only one checkpoint is written at a time.
 pub struct Store {
     checkpoint_db: Arc<CheckpointDb>,
     jobs: Option<Sender<Job>>,
     busy: Arc<Busy>,
-    /// The checkpoint that is being written, if one is.
+    /// The queue of the checkpoint being written, if any.
     current: Mutex<Weak<Queue>>,
     packs: AtomicBool,
     thread: Option<JoinHandle<()>>,
@@ -42,7 +42,7 @@ struct Job {
     queue: Arc<Queue>,
 }
 
-/// Whether a checkpoint is being written or cleared away, and who waits until none is.
+/// Tracks whether a checkpoint is being written or cleaned up, and the tasks waiting for that to end.
 #[derive(Default)]
 struct Busy {
     is_busy: AtomicBool,
@@ -59,12 +59,10 @@ impl Busy {
 }
 
 impl Store {
-    /// Opens the store in `dir`, made when it is not there, and starts its thread. Removes what a
-    /// checkpoint left that was not completed. Blocks.
+    /// Opens or creates the store in `dir`, deletes unfinished checkpoints and starts the thread. Blocks.
     ///
     /// # Errors
-    /// When `dir` cannot be used or is in use, or when its manifest is damaged or names an image
-    /// that is not there.
+    /// `dir` is unusable or locked, or its manifest is corrupt or references a missing image.
     pub fn open(dir: &Path) -> Result<Store, Fatal> {
         let checkpoint_db = Arc::new(CheckpointDb::open(dir)?);
         let generation = checkpoint_db.newest().map_or(0, |meta| meta.generation);
@@ -87,26 +85,26 @@ impl Store {
         })
     }
 
-    /// Lets bases from now on have packs (`row.rs`), which a release of cluster version 1 cannot read.
+    /// Enables packs (`row.rs`) in future bases. A release of cluster version 1 cannot read them.
     pub fn allow_packs(&self) {
         self.packs.store(true, Ordering::Relaxed);
     }
 
-    /// Begins a checkpoint of the state at `origin`. Does not block.
+    /// Starts a checkpoint of the state at `origin`. Does not block.
     ///
     /// # Errors
-    /// `WouldBlock` while another is being written or cleared away.
+    /// `WouldBlock` while another is being written or cleaned up.
     pub fn start(&self, origin: Origin) -> io::Result<Writer> {
         self.start_with(origin, false)
     }
 
-    /// As [`Store::start`]; `received` says that the content comes from another node.
+    /// Like [`Store::start`]. `received` is true if the content comes from another node.
     pub(super) fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
         if self.busy.is_busy.swap(true, Ordering::AcqRel) {
             let reason = "another checkpoint is being written";
             return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
         }
-        // What another node sends is whole.
+        // A received checkpoint is always a full base.
         let newest = self
             .newest()
             .filter(|newest| !received && newest.allows_layer());
@@ -117,7 +115,7 @@ impl Store {
             packs: queue.since().is_none() && self.packs.load(Ordering::Relaxed),
             queue: queue.clone(),
         };
-        // The thread clears `busy` only when it is about to wait for the next job: there is room.
+        // The thread clears `busy` only when it is about to wait for the next job: the channel is empty.
         if let Some(jobs) = &self.jobs
             && jobs.try_send(job).is_ok()
         {
@@ -128,12 +126,11 @@ impl Store {
         Err(io::Error::other("the checkpoint thread has exited"))
     }
 
-    /// Resolves when no checkpoint is being written or cleared away. Another may begin before the
-    /// caller does. Cancel-safe.
+    /// Resolves when no checkpoint is being written or cleaned up. Another task may then start one first. Cancel-safe.
     pub async fn idle(&self) {
         let idle = poll_fn(|context| {
             let mut waiting = self.busy.wakers.lock();
-            // Looked at under the lock: the end wakes whoever is in the list by then.
+            // Check under the lock, so that the wakeup from `Busy::end` cannot be missed.
             if !self.busy.is_busy.load(Ordering::Acquire) {
                 return Poll::Ready(());
             }
@@ -160,8 +157,7 @@ impl Store {
     }
 }
 
-/// Gives up the checkpoint that is being written and waits for the thread, so that the directory
-/// is free.
+/// Aborts the current checkpoint and joins the thread, which releases the directory.
 impl Drop for Store {
     fn drop(&mut self) {
         self.jobs = None;
@@ -176,13 +172,13 @@ impl Drop for Store {
     }
 }
 
-/// The thread: one checkpoint after the other, until the store is dropped.
+/// The checkpoint thread: runs one job at a time until the store is dropped.
 fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
     for generation in generation + 1.. {
         let Some(job) = next_job(checkpoint_db, jobs) else {
             return;
         };
-        // Whatever happens, nobody waits for a thread that is gone.
+        // Releases all waiters, even on a panic.
         let _guard = JobGuard {
             queue: &job.queue,
             busy,
@@ -191,7 +187,7 @@ fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>,
         let is_full = result.as_ref().is_err_and(disk::is_full);
         busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
         if let Err(error) = result {
-            // The node retries its own on a full disk, and logs the first failure.
+            // The node retries local checkpoints on a full disk, and logs the first failure.
             if !is_full || job.received {
                 tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
             }
@@ -232,7 +228,7 @@ impl Drop for JobGuard<'_> {
     }
 }
 
-/// One checkpoint, from its first chunk to its place in the manifest.
+/// Writes one checkpoint and publishes it in the manifest.
 fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
     let (database, image) = checkpoint_db.create_image(generation)?;
     let mut run_writer = RunWriter::new(&image, generation, job.packs);
@@ -242,7 +238,7 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
             Work::Seal(seal) => {
                 let sealed = sync_and_verify(&mut run_writer, seal.digest);
                 let failure = clone_error(&sealed);
-                // Who does not wait any more gives the checkpoint up, too.
+                // A caller that dropped the receiver also aborts the checkpoint.
                 let _ = seal.outcome.send(sealed);
                 failure.map_or(Ok(()), Err)?;
             }
@@ -277,7 +273,7 @@ fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result
     failure.map_or(Ok(()), Err)
 }
 
-/// Makes the rows durable, and refuses them where they are not what the sender had.
+/// Makes the rows durable and verifies them against the sender's digest.
 fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
     let runs_written = run_writer.complete()?;
     if runs_written.digest == digest {
@@ -292,7 +288,6 @@ fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result
     Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
-/// The error of a result, for a second place that wants it.
 fn clone_error<T>(result: &io::Result<T>) -> Option<io::Error> {
     let error = result.as_ref().err()?;
     Some(io::Error::new(error.kind(), error.to_string()))

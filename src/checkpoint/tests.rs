@@ -1,4 +1,4 @@
-//! The store against a model: rows by database and key.
+//! Tests of the checkpoint store against a model: a map by database and key.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ fn image_of(value: &[u8]) -> Vec<u8> {
     image
 }
 
-/// Entries of all sizes: several rows long, with keys too long for one, empty ones.
+/// Builds entries of all sizes, including multi-row values, overlong keys and an empty entry.
 pub(super) fn model(seed: u64, entries: u64) -> Model {
     let mut model = Model::new();
     for n in 0..entries {
@@ -59,7 +59,7 @@ pub(super) fn model(seed: u64, entries: u64) -> Model {
     model
 }
 
-/// What the checkpoint before holds, and in which databases it still counts.
+/// The previous checkpoint's content, and the databases that inherit from it.
 #[derive(Clone, Copy)]
 pub(super) struct Previous<'m> {
     pub model: &'m Model,
@@ -72,8 +72,7 @@ impl Previous<'_> {
     }
 }
 
-/// Writes a model as `shards` shards do, each on a thread of its own: all of it, or what differs from
-/// what is below.
+/// Writes `model` from one thread per shard: all of it, or only its differences from `previous`.
 pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>>, shards: usize) {
     std::thread::scope(|scope| {
         for shard in 0..shards {
@@ -120,8 +119,7 @@ pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>
     });
 }
 
-/// Says where what is below still counts, and which keys are gone. Some of them came again: their
-/// entries follow.
+/// Writes the inherited ranges and the removed keys. Some of these keys are recreated by later entries.
 fn put_changes(
     chunk: &mut Vec<u8>,
     previous: Previous<'_>,
@@ -148,7 +146,7 @@ fn put_changes(
     }
 }
 
-/// Begins a checkpoint, waiting until what the one before left is cleared away.
+/// Starts a checkpoint once the previous one is cleaned up.
 pub(super) fn start_checkpoint(store: &Store, index: u64) -> Writer {
     loop {
         match store.start(origin(index)) {
@@ -231,7 +229,7 @@ pub(super) fn copy(from: &Path, to: &Path) {
         if entry.path().is_dir() {
             copy(&entry.path(), &target);
         } else {
-            // What was removed meanwhile is gone, as it would be after a crash.
+            // A file deleted meanwhile stays missing, as it would after a crash.
             let _ = std::fs::copy(entry.path(), target);
         }
     }
@@ -244,7 +242,7 @@ fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
         match entry.metadata() {
             Ok(meta) if meta.is_dir() => found.extend(file_stats(&entry.path())),
             Ok(meta) => found.push((entry.path(), meta.len(), meta.modified().unwrap())),
-            // Removed since it was listed: the next look will differ.
+            // Deleted since it was listed, so the next listing will differ.
             Err(_) => {}
         }
     }
@@ -252,10 +250,9 @@ fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
     found
 }
 
-/// Copies `from` as it is at one moment, as a crash would leave it. `None` when it changed
-/// meanwhile.
+/// Makes a crash-consistent copy of `from`. Returns `None` if it changed during the copy.
 pub(crate) fn crash_copy(from: &Path, to: &Path) -> Option<PathBuf> {
-    // What an earlier try left behind is no part of this moment.
+    // Remove the leftovers of an earlier attempt.
     let _ = std::fs::remove_dir_all(to);
     let before = file_stats(from);
     copy(from, to);
@@ -312,7 +309,7 @@ fn an_unfinished_checkpoint_keeps_the_previous_one() {
     assert_eq!(store.newest().unwrap().origin.index, 5);
     assert!(load(&store, 2).unwrap().unwrap().1 == first);
 
-    // Nor does one that is under way when the store goes.
+    // The same holds if the store is dropped during the write.
     let writer = start_checkpoint(&store, 8);
     feed(&writer, &second, None, 2);
     drop(store);
@@ -346,8 +343,8 @@ fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
     }
 }
 
-/// Copies the directory again and again while a checkpoint is completed, and loads what each copy has:
-/// the checkpoint before, then the new one.
+/// Copies the directory repeatedly while a checkpoint finishes. Each copy must load as the previous checkpoint or, from
+/// some point on, as the new one.
 pub(super) fn check_crash_points(
     (dir, store): (&Path, &Store),
     writer: Writer,
@@ -365,7 +362,7 @@ pub(super) fn check_crash_points(
         }
     }
     let last_index = finishing.join().unwrap().origin.index;
-    // What is left behind is cleared away after the end was reported: any moment of that will do.
+    // Cleanup continues after `finish` returns. A copy from any point during it is valid.
     let last = copies.path().join("finished");
     while crash_copy(dir, &last).is_none() {}
     crashes.push(last);
@@ -393,7 +390,7 @@ fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
     check_crash_points((dir.path(), &store), writer, (&first, &second));
 }
 
-/// Changes the rows of an image behind the store's back.
+/// Modifies an image's rows directly in the storage engine.
 pub(super) fn tamper(dir: &Path, image: &str, change: impl FnOnce(&fjall::Keyspace)) {
     let database = Database::builder(dir).open().unwrap();
     let image = database
@@ -515,7 +512,7 @@ fn a_disk_error_fails_only_the_current_checkpoint() {
     let (first, second) = (model(1, 300), model(2, 300));
     let store = Store::open(dir.path()).unwrap();
     write(&store, 5, &first, 2);
-    // No new keyspace can be made where its folder should be.
+    // Replace the keyspaces folder with a file, so that creating a keyspace fails.
     let (folder, aside) = (dir.path().join("keyspaces"), dir.path().join("aside"));
     std::fs::rename(&folder, &aside).unwrap();
     std::fs::write(&folder, b"in the way").unwrap();
@@ -570,7 +567,7 @@ fn an_export_stays_importable_after_it_is_superseded() {
     let follower = Store::open(follower_dir.path()).unwrap();
     let mut import = follower.import(meta.origin.clone()).unwrap();
     block_on(import.receive(&block_on(export.next()).unwrap().unwrap())).unwrap();
-    // It goes on while it is superseded.
+    // The export continues while newer checkpoints replace its source.
     for index in 6..9 {
         write(&store, index, &second, 2);
     }

@@ -1,4 +1,4 @@
-//! The handles of whoever writes a checkpoint. Any thread, any executor.
+//! Handles for writing a checkpoint, usable from any thread or executor.
 
 use std::io;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use crate::value::Digest;
 use super::meta::CheckpointMeta;
 use super::queue::{PutError, Queue, Seal};
 
-/// A checkpoint that is being written. Dropped without [`Writer::finish`] it is given up.
+/// A checkpoint being written. Dropping it without [`Writer::finish`] aborts it.
 pub struct Writer {
     queue: Arc<Queue>,
     finishing: bool,
 }
 
-/// Brings chunks to a checkpoint: one for each shard. Cheap to clone.
+/// Submits one shard's chunks to a checkpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct ChunkSink {
     queue: Arc<Queue>,
@@ -31,7 +31,7 @@ impl Writer {
         }
     }
 
-    /// A way in for a shard.
+    /// Returns a sink for one shard.
     pub fn sink(&self) -> ChunkSink {
         ChunkSink {
             queue: self.queue.clone(),
@@ -43,11 +43,11 @@ impl Writer {
         self.queue.mark_ahead_of_log();
     }
 
-    /// Makes what was fed durable and compares it with `digest`; only [`Writer::finish`] puts it
-    /// in the place of the checkpoint before. Nothing may be fed behind it.
+    /// Makes the submitted chunks durable and verifies them against `digest`, without publishing the checkpoint. No
+    /// chunk may be submitted afterwards.
     ///
     /// # Errors
-    /// The reason why it could not be written, or that it is not what it should be.
+    /// A write fails, or the digest does not match.
     pub(super) async fn seal(&self, digest: Digest) -> io::Result<()> {
         let (outcome, done) = oneshot::channel();
         self.queue.seal(Seal { digest, outcome });
@@ -55,13 +55,13 @@ impl Writer {
         done.unwrap_or_else(|| Err(io::Error::other("the checkpoint was aborted")))
     }
 
-    /// Completes the checkpoint once what was fed is written and synced. To be called when every
-    /// feeder is through; what one brings later is refused.
+    /// Publishes the checkpoint once the submitted chunks are synced. Call after every sink is done: later chunks are
+    /// rejected.
     ///
-    /// Cancelled, the checkpoint may or may not come to be; either is whole.
+    /// If cancelled, either the old or the new checkpoint remains, intact.
     ///
     /// # Errors
-    /// The reason why it could not be written. The one before is in place.
+    /// The write failed. The previous checkpoint remains.
     pub async fn finish(mut self) -> io::Result<CheckpointMeta> {
         let (outcome, done) = oneshot::channel();
         self.finishing = true;
@@ -80,31 +80,31 @@ impl Drop for Writer {
 }
 
 impl ChunkSink {
-    /// The log index of the checkpoint before, where this one need only have what changed since: see
-    /// [`chunk::put_inherited`](crate::value::chunk::put_inherited). `None` when it has to be whole.
+    /// The previous checkpoint's log index if this one may be incremental (see
+    /// [`chunk::put_inherited`](crate::value::chunk::put_inherited)), or `None` if it must be full.
     pub fn since(&self) -> Option<u64> {
         self.queue.since()
     }
 
-    /// Hands over a chunk when there is room for it.
+    /// Queues a chunk if it fits.
     ///
     /// # Errors
-    /// [`PutError::Full`] gives the chunk back: wait for [`ChunkSink::wait_for_capacity`]. [`PutError::Failed`] is
-    /// the end of this checkpoint.
+    /// [`PutError::Full`] returns the chunk: retry after [`ChunkSink::wait_for_capacity`]. [`PutError::Failed`] is
+    /// final.
     pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
         self.queue.try_put(chunk)
     }
 
-    /// Resolves when a chunk of `bytes` would be taken, or refused for good. Another feeder may be
-    /// quicker, so try again. Cancel-safe.
+    /// Resolves when a chunk of `bytes` would fit or the queue is closed. Another sink may use the capacity first.
+    /// Cancel-safe.
     pub async fn wait_for_capacity(&self, bytes: usize) {
         self.queue.wait_for_capacity(bytes).await;
     }
 
-    /// Hands over a chunk, waiting for room. Cancelled, the chunk is lost.
+    /// Queues a chunk, waiting for capacity. If cancelled, the chunk is dropped.
     ///
     /// # Errors
-    /// When the checkpoint failed or was given up.
+    /// The checkpoint failed or was aborted.
     pub async fn put(&self, mut chunk: Vec<u8>) -> io::Result<()> {
         loop {
             match self.try_put(chunk) {

@@ -1,56 +1,56 @@
-//! A connection's blocking command. No other is taken until it is answered.
+//! The state of a connection's blocking command. No further request is read until it has a reply.
 
 use crate::shard::WaiterId;
 
-/// A wait for a key, as the shard knows it that keeps the waiter.
+/// Identifies a blocked client's waiter on its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wait {
     pub shard: usize,
     pub waiter: WaiterId,
-    /// There may be what it waits for, and its command runs at once.
+    /// The awaited data may already be there, in which case the command runs at once.
     pub may_end_now: bool,
 }
 
-/// How far such a command is, with its place among the connection's replies.
+/// The state of a blocking command, with the sequence number of its reply.
 #[derive(Debug, Clone, Copy, Default)]
 enum Stage {
-    /// There is none.
+    /// No blocking command is pending.
     #[default]
     None,
-    /// It is under way for the first time.
+    /// The first attempt is in flight.
     Submitted(u32),
     Blocked(u32, Wait),
-    /// It waits, and the shard was told that the client is leaving.
+    /// The client is disconnecting, and the shard was asked to cancel the wait.
     Cancelling(u32),
 }
 
-/// The command of one connection.
+/// One connection's blocking state.
 #[derive(Debug, Default)]
 pub struct Blocking {
     stage: Stage,
-    /// Hash of the last request that might wait, and whether it did.
+    /// The hash of the last blocking request, and whether it actually blocked.
     last: (u64, bool),
 }
 
 impl Blocking {
-    /// Whether one is not answered yet.
+    /// Whether a blocking command awaits its reply.
     #[inline]
     pub fn is_in_flight(&self) -> bool {
         !matches!(self.stage, Stage::None)
     }
 
-    /// One with this hash is sent, with the place `seq` for its reply.
+    /// Records a submitted blocking request, with its reply's sequence number and its hash.
     pub fn start(&mut self, seq: u32, hash: u64) {
         self.stage = Stage::Submitted(seq);
         self.last = (hash, false);
     }
 
-    /// Whether the last one was the same, and had to wait.
+    /// Whether the last blocking request had this hash and actually blocked.
     pub fn has_waited_with(&self, hash: u64) -> bool {
         self.last == (hash, true)
     }
 
-    /// It waits from now on. Answers the place of its reply.
+    /// Marks the command as blocked, and returns its reply's sequence number.
     pub fn set_blocked(&mut self, wait: Wait) -> Option<u32> {
         let Stage::Submitted(seq) = self.stage else {
             return None;
@@ -60,7 +60,7 @@ impl Blocking {
         Some(seq)
     }
 
-    /// What is waited for.
+    /// The current wait, if the command is blocked.
     pub fn wait(&self) -> Option<Wait> {
         match self.stage {
             Stage::Blocked(_, wait) => Some(wait),
@@ -68,8 +68,8 @@ impl Blocking {
         }
     }
 
-    /// What is waited for, once: the client is leaving, and the shard is to be told. It will answer with
-    /// nothing, or with what was on its way.
+    /// Starts cancelling for a disconnecting client. Returns the wait only once, so that the caller notifies the shard,
+    /// which sends an empty reply or a result already in flight.
     pub fn cancel(&mut self) -> Option<Wait> {
         let Stage::Blocked(seq, wait) = self.stage else {
             return None;
@@ -78,7 +78,7 @@ impl Blocking {
         Some(wait)
     }
 
-    /// The reply came for which place `replied_seq` was reserved.
+    /// Clears the state if `replied_seq` is the blocking command's reply.
     #[cold]
     pub fn on_reply(&mut self, replied_seq: u32) {
         if let Stage::Submitted(seq) | Stage::Blocked(seq, _) | Stage::Cancelling(seq) = self.stage

@@ -22,43 +22,43 @@ use super::source_link::SourceLinkStatus;
 use super::splices::Splices;
 use super::view::ClientView;
 
-/// Where the engine finds a connection when its reply comes.
+/// The engine's access to a core's clients.
 pub trait Clients {
-    /// The connection with this id, if it is still there; it is about to be written to.
+    /// The connection with this id, if it is still open. The caller is about to write to it.
     fn client(&mut self, id: u64) -> Option<&mut Client>;
 
-    /// Shows every connection that was not ended.
+    /// Visits every open connection.
     fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>));
 
-    /// Adds what was counted of connections and their traffic.
+    /// Adds the connection and traffic counters to `counters`.
     fn count(&self, counters: &mut Counters);
 
-    /// Closes a connection once what was written to it is sent.
+    /// Closes a connection after its pending output is sent.
     fn kill(&mut self, id: u64);
 
-    /// What clients waited for who are leaving, or are gone.
+    /// Takes the waits of blocked clients that are closing or have closed.
     fn take_cancelled_waits(&mut self) -> Vec<Wait>;
 
-    /// The connection with this id, to which a message of so many bytes is about to be pushed. `None`
-    /// where it takes no more of them; one that has too much unread is closed.
+    /// The connection with this id, for pushing a message of the given size. `None` if it accepts no more messages. A
+    /// connection over its output buffer limit is closed.
     fn push_target(&mut self, id: u64, _bytes: usize) -> Option<&mut Client> {
         self.client(id)
     }
 
-    /// Connections that have ended since the last call, of those that are [followed](Client::needs_cleanup).
+    /// The connections that have closed since the last call and [need cleanup](Client::needs_cleanup).
     fn take_closed(&mut self) -> Vec<u64> {
         Vec::new()
     }
 
-    /// Every connection that begins is this user from now on; `None` while the node knows no users.
+    /// Sets the user that new connections start as. `None` until the node has loaded its users.
     fn set_default_user(&mut self, _user: Option<&User>) {}
 
-    /// How it goes with the server that this node follows, and with its backups, where this core's front knows.
+    /// The status of the `REPLICAOF` and backup threads, if this core has it.
     fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
         (None, None)
     }
 
-    /// Settings changed; `names` says which.
+    /// Applies the changed settings listed in `names`.
     fn configure(&mut self, config: &Config, names: &[Name]);
 }
 
@@ -68,82 +68,81 @@ pub struct Client {
     pub session: Session,
     /// Encoded replies to be sent.
     pub out: Vec<u8>,
-    /// Values that belong into `out`. There are none unless its front `takes_splices`.
+    /// Large values to be sent within `out` by reference. Empty unless the transport sets `takes_splices`.
     pub splices: Splices,
     pub takes_splices: bool,
-    /// Number of its core's batch that its last write went with; 0: it wrote nothing.
+    /// The number of the core's batch that carried the client's last write, or 0.
     pub written: u64,
-    /// It waits for replicas (`WAIT`), perhaps for ever: a close need not wait for that.
+    /// The client is in `WAIT`, possibly forever, so closing does not wait for that reply.
     pub awaits_replicas: bool,
-    /// Its next request waits for the end of a `CLIENT PAUSE`.
+    /// The next request waits for a `CLIENT PAUSE` to end.
     pub is_postponed: bool,
-    /// Where in the log the last write is that ended a wait of its.
+    /// Log index of the last write that unblocked this client.
     pub waited_index: u64,
-    /// Its command that may wait for a key.
     pub blocking: Blocking,
     pub forwarding: Forwarding,
-    /// `REPLICAOF` has ended its blocking command. As in Redis, its connection closes after that reply.
+    /// `REPLICAOF` has ended the client's blocking command. As in Redis, the connection closes after that reply.
     pub is_demoted: bool,
-    /// Its core keeps something for it, and is to be told of its end.
+    /// The core holds state for this client, such as subscriptions, and must be notified when it closes.
     pub needs_cleanup: bool,
-    /// What comes for it instead of further replies; it closes behind that.
+    /// A snapshot that is sent instead of further replies. Unless the client is a replica, it is closed afterwards.
     pub snapshot: Option<psync::Pipe>,
-    /// It follows this node, and is sent every change.
+    /// Set if the client is a replica of this node.
     pub replica: Option<psync::Replica>,
-    /// The subscriber counts for its next request, a script.
+    /// The subscriber counts for the next request, which is a script.
     pub subscriber_counts: Option<Box<PendingCounts>>,
-    /// When it first asked a node that had just started for a subscription, on the steady clock.
+    /// When a subscription first had to wait for the log replay, on the monotonic clock.
     pub first_subscribe_ms: Option<u64>,
-    /// Messages that came while a transaction was carried out, as they are to be sent.
+    /// Encoded push messages, held back while a transaction executes.
     pushed: Vec<u8>,
-    /// Empty between calls: a reply that is not next is encoded here.
+    /// A buffer for encoding out-of-order replies. Empty between calls.
     scratch: Vec<u8>,
-    /// Replies that are awaited, oldest first.
+    /// Reply slots in request order.
     outstanding: VecDeque<ReplySlot>,
-    /// Number of the oldest of them.
+    /// The sequence number of the first slot.
     oldest: u32,
-    /// Writes in flight, and reads that travel behind them.
+    /// Writes in flight, and reads ordered after them.
     ordered: u32,
-    /// One of them has travelled with a batch, since there were none.
+    /// Whether an ordered request was put in a batch since `ordered` was last 0.
     is_batched: bool,
     /// Reads in flight on other cores.
     remote: u32,
-    /// Of both, the reads.
+    /// Limits the reads in flight, ordered or remote.
     pub reads: Window,
-    /// Versions in flight of keys to be watched.
+    /// `WATCH` version queries in flight.
     versions: u32,
-    /// Bytes of replies that came and wait behind an older one, or for their release.
+    /// Bytes of replies that wait for an older reply, or for their release.
     held_bytes: usize,
 }
 
-/// Subscriber counts that were asked for.
+/// Subscriber counts that were requested for a script.
 pub struct PendingCounts {
-    /// Of the question.
+    /// The query's number.
     pub number: u64,
-    /// As the log has them, once all have answered.
+    /// The counts in their log encoding, once all responses have arrived.
     pub counts: Option<Vec<u8>>,
 }
 
-/// The longest reply that waits in its place.
+/// The longest reply that is stored inline in its slot.
 const SHORT_BYTES: usize = 46;
 
 enum ReplySlot {
     Awaited,
     /// Awaited, and not to be sent (`CLIENT REPLY`).
     Muted,
-    /// Awaited, and once it came, not to be sent before it is released.
+    /// Held back after it arrives, until [`Client::release`].
     Guarded(Option<Box<[u8]>>),
-    /// Awaited, for the transaction that is being carried out and not to be sent.
+    /// Awaited, and to be stored for the executing transaction instead of sent.
     ForExec,
-    /// Awaited, to be answered with this whatever comes.
+    /// Awaited, and to be replaced by this error.
     Failed(Box<[u8]>),
-    /// Came before an older one.
+    /// Arrived, and waiting for an older reply.
     Ready(Box<[u8]>),
-    /// The same without an allocation: so many of these bytes.
+    /// Like `Ready`, but stored inline with its length.
     Short(u8, [u8; SHORT_BYTES]),
-    /// The same, a bulk string by reference.
+    /// Like `Ready`, for a bulk string held by reference.
     Shared(Bytes),
-    /// The version of a key that is being watched; the last one of a WATCH is answered, if it is to be sent.
+    /// The version of a key to watch. The slot with `last` set produces the reply to `WATCH`.
     Version {
         watched: Watched,
         last: bool,
@@ -151,7 +150,7 @@ enum ReplySlot {
 }
 
 impl Client {
-    /// Answers a request at once: behind the replies that are still awaited.
+    /// Queues a reply that is available now, after any outstanding ones.
     #[inline]
     pub fn reply(&mut self, reply: &Reply<'_>) {
         if self.is_muted() {
@@ -166,7 +165,7 @@ impl Client {
         }
     }
 
-    /// Takes the reply in `scratch`, which has to wait for an older one.
+    /// Moves the reply in `scratch` into a slot, where it waits for older replies.
     #[inline]
     fn hold_scratch(&mut self) -> ReplySlot {
         let length = self.scratch.len();
@@ -180,8 +179,8 @@ impl Client {
         ReplySlot::Short(length as u8, bytes)
     }
 
-    /// As [`Client::reply`], for a reply that is made for it: the usual ones without a look at how
-    /// to drop the rare ones.
+    /// Like [`Client::reply`], for an owned result. Borrowed bulk strings take a fast path that avoids the drop code of
+    /// the other variants.
     #[inline]
     pub fn reply_with(&mut self, outcome: Outcome<'_>) {
         match outcome {
@@ -202,12 +201,12 @@ impl Client {
         }
     }
 
-    /// Answers with an error at once.
+    /// Queues an error reply.
     pub fn refuse(&mut self, error: Error) {
         self.reply(&Reply::Error(error));
     }
 
-    /// Writes a message between two replies, whatever `CLIENT REPLY` says. `message` is as RESP2 has it.
+    /// Writes a push message between two replies, regardless of `CLIENT REPLY`. `message` is encoded in RESP2.
     pub fn push(&mut self, message: &[u8]) {
         let out = match self.session.is_executing() {
             true => &mut self.pushed,
@@ -223,8 +222,8 @@ impl Client {
         }
     }
 
-    /// Writes a message behind every reply that is awaited, as one of them may show what it is about. `at_once`:
-    /// now as well. Of a reply that may never come, it does not wait for that.
+    /// Writes a push message after all outstanding replies, since they may contain the value that it invalidates. With
+    /// `at_once`, also writes it now. It never waits for a reply that may block indefinitely.
     pub fn push_after_replies(&mut self, message: &[u8], at_once: bool) {
         let is_only_wait = self.awaits_replicas && self.outstanding.len() == 1;
         let waits_for_key = self.blocking.wait().is_some();
@@ -242,12 +241,12 @@ impl Client {
         }
     }
 
-    /// Lets go what was pushed while a transaction was carried out: that is through.
+    /// Sends the push messages that were held back during a transaction.
     pub fn flush_pushed(&mut self) {
         self.out.append(&mut self.pushed);
     }
 
-    /// Answers a client that awaits no other reply, whatever `CLIENT REPLY` says.
+    /// Replies to an idle client, regardless of `CLIENT REPLY`.
     pub fn confirm(&mut self, reply: &Reply<'_>) {
         debug_assert!(self.is_idle());
         if self.session.reply_mode == ReplyMode::SkipNext {
@@ -256,7 +255,7 @@ impl Client {
         encode(reply, self.session.protocol, &mut self.out);
     }
 
-    /// Reserves the place of a reply that comes through the log.
+    /// Reserves a slot for a reply that comes through the log, and returns its sequence number.
     #[inline]
     pub fn await_ordered(&mut self) -> u32 {
         self.ordered += 1;
@@ -264,7 +263,8 @@ impl Client {
         self.reserve()
     }
 
-    /// As [`Client::await_ordered`], for a command that the node sends on the connection's behalf: nobody gets the reply.
+    /// Like [`Client::await_ordered`], for a command that the node sends on the client's behalf. The reply is
+    /// discarded.
     pub fn await_discarded(&mut self) -> u32 {
         self.ordered += 1;
         self.outstanding.push_back(ReplySlot::Muted);
@@ -276,7 +276,7 @@ impl Client {
         self.is_batched = true;
     }
 
-    /// Reserves the place of a reply to a read that runs at the log's present position.
+    /// Reserves a slot for a read that runs at the current log position.
     #[inline]
     pub fn await_at_once(&mut self) -> u32 {
         self.is_batched &= self.ordered > 0;
@@ -284,7 +284,7 @@ impl Client {
         self.reserve()
     }
 
-    /// Reserves the place of a reply that comes through the log and is sent once it is released besides.
+    /// Like [`Client::await_ordered`], but the reply is held until [`Client::release`].
     pub fn await_guarded(&mut self) -> u32 {
         let seq = self.await_ordered();
         if let Some(last @ ReplySlot::Awaited) = self.outstanding.back_mut() {
@@ -293,7 +293,7 @@ impl Client {
         seq
     }
 
-    /// Lets the reply go that has place `seq`, or an error in its stead. One that is not guarded stays.
+    /// Releases the guarded reply `seq`, or replaces it with `error`. Does nothing if the slot is not guarded.
     pub fn release(&mut self, seq: u32, error: Option<&Error>) {
         let index = seq.wrapping_sub(self.oldest) as usize;
         let Some(ReplySlot::Guarded(ready)) = self.outstanding.get_mut(index) else {
@@ -324,16 +324,16 @@ impl Client {
         self.flush_ready();
     }
 
-    /// Has the reply that was awaited last kept for the transaction, which is [`Progress::KeysInFlight`].
+    /// Diverts the last awaited reply to the transaction, which is in [`ExecPhase::KeysInFlight`].
     ///
-    /// [`Progress::KeysInFlight`]: crate::session::Progress::Keys
+    /// [`ExecPhase::KeysInFlight`]: crate::session::ExecPhase::KeysInFlight
     pub fn keep_last(&mut self) {
         if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.outstanding.back_mut() {
             *last = ReplySlot::ForExec;
         }
     }
 
-    /// Reserves the place of a reply that comes from another core.
+    /// Reserves a slot for a reply from another core.
     pub fn await_remote(&mut self) -> u32 {
         self.remote += 1;
         self.reserve()
@@ -350,7 +350,7 @@ impl Client {
         seq
     }
 
-    /// Takes the reply to a request that went out in a batch, or to another core. Answers its length.
+    /// Completes a request that was sent in a batch or to another core. Returns the reply's length.
     #[inline]
     pub fn complete_caller(
         &mut self,
@@ -369,7 +369,7 @@ impl Client {
         bytes
     }
 
-    /// As [`Client::complete_caller`], for a bulk string that may be sent by reference.
+    /// Like [`Client::complete_caller`], for a bulk string that may be sent by reference.
     pub fn complete_shared(&mut self, caller: &Caller, value: &Bytes) -> usize {
         let index = caller.seq.wrapping_sub(self.oldest) as usize;
         let is_plain = self.takes_splices && caller.read && !self.blocking.is_in_flight();
@@ -396,7 +396,7 @@ impl Client {
         }
     }
 
-    /// Takes the reply that place `seq` was reserved for; `write` appends it.
+    /// Fills slot `seq` with the reply that `write` appends.
     #[inline]
     pub fn complete(&mut self, seq: u32, ordered: bool, write: &mut dyn FnMut(&mut Vec<u8>)) {
         self.count_completed(ordered);
@@ -413,7 +413,7 @@ impl Client {
         self.fill_slot(seq, &mut |out| {
             let before = out.len();
             write(out);
-            // The shard may be on another core, and then only the bytes of its reply come here.
+            // The shard may be on another core, so the error can only be recognized by its encoded bytes.
             let error = out[before..].strip_prefix(b"-");
             is_demoted = error.is_some_and(|error| error.starts_with(DEMOTED.0.as_bytes()));
         });
@@ -456,7 +456,7 @@ impl Client {
         self.flush_ready();
     }
 
-    /// Sends the replies at the front that came.
+    /// Moves the ready replies at the front of the queue to the output.
     #[inline]
     fn flush_ready(&mut self) {
         loop {
@@ -481,7 +481,7 @@ impl Client {
         }
     }
 
-    /// Answers `SYNC` or `PSYNC` at place `seq`. A snapshot, a command stream or both follow instead of replies.
+    /// Completes `SYNC` or `PSYNC` in slot `seq`. A snapshot, a command stream or both follow instead of replies.
     pub fn start_sync(&mut self, seq: u32, started: psync::Started) {
         let head = started.head();
         self.complete(seq, false, &mut |out| {
@@ -494,7 +494,7 @@ impl Client {
         (self.snapshot, self.replica) = (started.snapshot, started.replica);
     }
 
-    /// Reserves the place of a key's version, to be watched; the `last` one of a WATCH is answered.
+    /// Reserves a slot for the version of a key to watch. The `last` one produces the reply to `WATCH`.
     pub fn await_version(&mut self, watched: Watched, last: bool) -> u32 {
         let last = last && !self.is_muted();
         self.ordered += 1;
@@ -506,23 +506,23 @@ impl Client {
         seq
     }
 
-    /// Whether subscriber counts were asked for its next request.
+    /// Whether subscriber counts were requested for the next request.
     pub fn has_subscriber_counts(&self) -> bool {
         self.subscriber_counts.is_some()
     }
 
-    /// Whether a WATCH has not come to its end.
+    /// Whether a `WATCH` still waits for key versions.
     pub fn awaits_version(&self) -> bool {
         self.versions > 0
     }
 
-    /// Whether a write, or a read behind one, is in flight.
+    /// Whether a write, or a read ordered after one, is in flight.
     #[inline]
     pub fn has_ordered(&self) -> bool {
         self.ordered > 0
     }
 
-    /// Whether such a request may still be in a batch, so that a read at the present position would overtake it.
+    /// Whether an ordered request may still be in a batch, so that a read at the current position would overtake it.
     #[inline]
     pub fn has_batched(&self) -> bool {
         self.is_batched && self.has_ordered()
@@ -534,14 +534,14 @@ impl Client {
         self.remote > 0
     }
 
-    /// Whether it waits for something that may take long: a key, other nodes, or the end of a pause.
+    /// Whether the client is blocked on a key, on `WAIT`, or by `CLIENT PAUSE`.
     pub fn is_blocked(&self) -> bool {
         self.awaits_replicas || self.is_postponed || self.blocking.wait().is_some()
     }
 
-    /// The request that was taken last, of this hash, may wait for a key.
+    /// Marks the last request, which has this hash, as a blocking command.
     pub fn block(&mut self, hash: u64) {
-        // Unless it was refused at once.
+        // Skip a request that was rejected immediately.
         if !matches!(
             self.outstanding.back(),
             None | Some(ReplySlot::Ready(_) | ReplySlot::Short(..) | ReplySlot::Shared(_))
@@ -551,13 +551,13 @@ impl Client {
         }
     }
 
-    /// That command waits from now on.
+    /// Records that the blocking command is now waiting on a shard.
     pub fn set_blocked(&mut self, wait: Wait) {
         let Some(seq) = self.blocking.set_blocked(wait) else {
             return;
         };
         let index = seq.wrapping_sub(self.oldest) as usize;
-        // Whether every voter has what it is answered with in the end is the shard's to know.
+        // Drop the guard: the shard now decides when every voter has the write that produces the reply.
         if let Some(index @ (ReplySlot::Guarded(None) | ReplySlot::Failed(_))) =
             self.outstanding.get_mut(index)
         {
@@ -565,23 +565,23 @@ impl Client {
         }
     }
 
-    /// Bytes of replies and messages that wait behind an older reply.
+    /// Bytes of replies and messages that wait for an older reply.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Bytes of replies and messages that its front was not given.
+    /// Bytes of replies and messages not yet handed to the transport.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
         self.out.len() + self.splices.bytes() + self.pushed.len()
     }
 
-    /// Whether every request was answered.
+    /// Whether no reply is outstanding.
     pub fn is_idle(&self) -> bool {
         self.outstanding.is_empty()
     }
 
-    /// Whether no more requests may be taken until replies come.
+    /// Whether the client must not be read until more replies have arrived.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.blocking.is_in_flight()
@@ -590,7 +590,7 @@ impl Client {
             || self.held_bytes > OUTPUT_BYTES_PAUSE
     }
 
-    /// Bytes that replies and a transaction take.
+    /// Memory used by replies, the transaction, watched keys, subscriptions and tracking.
     #[inline]
     pub fn bytes(&self) -> usize {
         let outstanding = self.outstanding.capacity() * size_of::<ReplySlot>();
@@ -605,7 +605,7 @@ impl Client {
             + self.pushed.capacity()
     }
 
-    /// Whether so many replies more may be awaited.
+    /// Whether this many more reply slots may be reserved.
     pub fn has_capacity_for(&self, replies: usize) -> bool {
         self.outstanding.len() + replies <= REPLIES_OUTSTANDING_MAX
     }
@@ -623,7 +623,7 @@ impl Client {
     }
 }
 
-/// Turns what came into what is sent.
+/// Processes an arrived reply according to its slot's kind, and appends any output to `out`.
 fn resolve_slot(
     session: &mut Session,
     awaited: ReplySlot,
@@ -657,7 +657,7 @@ fn resolve_slot(
                     encode(&Reply::Ok, session.protocol, out);
                 }
             } else {
-                // Nobody knows its version: EXEC will find it changed.
+                // The version query failed, so make `EXEC` treat the key as changed.
                 watched.version = u64::MAX;
                 session.watched.push(watched);
                 if last {

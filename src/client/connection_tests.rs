@@ -21,7 +21,7 @@ fn replies_are_sent_in_request_order() {
     assert!(client.is_idle() && !client.has_ordered() && !client.has_remote());
 }
 
-/// What is told of changed keys stands behind the replies that may show what they were.
+/// An invalidation must follow the replies that may contain the old value.
 #[test]
 fn a_message_waits_for_older_replies_unless_they_may_never_come() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
@@ -67,7 +67,7 @@ fn a_muted_watch_gets_no_reply() {
 fn a_guarded_reply_is_sent_after_arrival_and_release() {
     let int = |value| move |out: &mut Vec<u8>| encode(&Reply::Int(value), Protocol::Resp2, out);
     let error = Error::fixed("ERR no");
-    // Whether it comes first, whether it is the oldest, and the error in its stead.
+    // All combinations of: it arrives before its release, an older reply is pending, an error replaces it.
     for case in 0..8 {
         let (first, has_older, failed) = (case & 1 == 0, case & 2 == 0, case & 4 == 0);
         let mut client = Client::default();

@@ -2,11 +2,11 @@
 
 #[derive(Debug, Default)]
 pub struct Forwarding {
-    /// How often the slots of this node's group had changed when its last command was routed.
+    /// The group's slot change counter when the client's last command was routed.
     pub routed_at: u32,
-    /// Bytes that it has forwarded since it last had no command in flight.
+    /// Bytes forwarded since the client last had no command in flight.
     pub bytes: usize,
-    /// For `WAIT`: the other groups that it has written to, each with a log index at or after the last write.
+    /// For `WAIT`: the other groups that the client has written to, each with a log index at or after the last write.
     pub written: Vec<(u16, u64)>,
 }
 

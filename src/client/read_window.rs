@@ -3,7 +3,7 @@
 
 use crate::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
-/// A connection's reads that run on other cores, or travel with a batch.
+/// Limits a connection's reads that run on other cores or in a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
     in_flight: usize,
@@ -20,7 +20,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Whether one more may begin.
+    /// Whether another read may start.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         self.in_flight < self.max
@@ -31,8 +31,8 @@ impl Window {
         self.in_flight += 1;
     }
 
-    /// One was answered, with so many bytes: twice as many may be under way where they would take
-    /// no more than a connection's replies may, else as many as do.
+    /// Records a reply of `bytes` bytes. The window doubles if that many such replies would fit the output limit, and
+    /// shrinks to fit if it exceeds it.
     #[inline]
     pub fn on_reply(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(1);
@@ -48,7 +48,7 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// Reads that begin at once.
+    /// Starts reads until the window is full, and returns their number.
     fn burst(window: &mut Window) -> usize {
         let mut started = 0;
         while window.has_capacity() {

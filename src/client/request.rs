@@ -21,11 +21,11 @@ pub struct Request<'r> {
 /// What the connection does after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// On to the next request.
+    /// Continue with the next request.
     Continue,
-    /// The request was not taken: it comes again once replies have come.
+    /// The request was not consumed, and is retried after replies arrive.
     Wait,
-    /// Send what is to be sent, then close.
+    /// Flush the output, then close.
     Close,
 }
 
@@ -38,7 +38,7 @@ pub struct Commands {
 }
 
 impl Client {
-    /// The address of the reply at place `seq`, for a read that bypasses the log. The client is `id` on `core`.
+    /// The return address for reply slot `seq` of a read that bypasses the log. The client is `id` on `core`.
     #[inline]
     pub fn caller(&self, core: usize, id: u64, seq: u32) -> Caller {
         Caller {
@@ -58,8 +58,8 @@ pub fn reply_now(client: &mut Client, reply: Result<Reply<'static>, Error>) -> F
     Flow::Continue
 }
 
-/// Appends a command of a connection as the log has it. With one that calls others goes the connection's user,
-/// where that may not do everything.
+/// Appends a client's command as a mutation. A script command also carries the client's user, unless that user is
+/// unrestricted.
 #[inline]
 pub fn write_command(
     client: &Client,

@@ -1,26 +1,26 @@
 //! The state of the link to the source, as `INFO replication` and `ROLE` report it.
 //!
-//! While the cluster follows a source, its leader presents itself as a replica of that source. The other nodes stay
-//! replicas of the leader, as in a chain of Redis servers.
+//! While the cluster replicates from a source, its leader presents itself as a replica of that source. The other nodes
+//! stay replicas of the leader, as in a chain of Redis servers.
 
 use crate::catalog::{Phase, Source};
 use crate::config::redact;
 use crate::metrics::Fields;
 use crate::resp::Reply;
 
-/// What the node knows that asks it.
+/// The link's status, known only to the node that connects to the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourceLinkStatus {
     pub is_connected: bool,
-    /// Bytes of its history that have come; some may not be written here yet.
+    /// The replication offset received so far, which may be ahead of the applied one.
     pub offset_received: u64,
-    /// When something came last, Unix ms; 0: never.
+    /// When data last arrived, in Unix ms, or 0.
     pub last_io_ms: u64,
-    /// Bytes of its data that came, while that loads.
+    /// Snapshot bytes received during a full sync.
     pub loaded_bytes: u64,
     /// The source runs in cluster mode, so it may have only part of the keys.
     pub is_cluster_node: bool,
-    /// Why it is not followed now; empty: it is.
+    /// Why the link is down. Empty if there is no error.
     pub error: String,
 }
 
@@ -37,7 +37,7 @@ fn link_status(source: &Source, report: Option<&SourceLinkStatus>) -> String {
     .into()
 }
 
-/// The lines of a source. Without a `report` this node does not ask it: the leader does.
+/// The `quorate_source*` fields of `INFO`. Only the leader has a `report`.
 pub fn source_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
     let (mut fields, position) = (Fields::new(), &source.position);
     let mut add = |name: &str, value: String| fields.push((format!("quorate_source{name}"), value));
@@ -80,7 +80,7 @@ pub fn source_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms:
     fields
 }
 
-/// What a leader that follows a source reports in place of `role:master`.
+/// The fields that replace `role:master` on a leader that replicates from a source.
 pub fn replica_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms: u64) -> Fields {
     let position = &source.position;
     let up = report.filter(|_| is_link_up(source, report));
@@ -106,7 +106,7 @@ pub fn replica_fields(source: &Source, report: Option<&SourceLinkStatus>, now_ms
     fields.map(|(name, value)| (name.into(), value)).into()
 }
 
-/// `ROLE` on a leader that follows a source.
+/// `ROLE` on a leader that replicates from a source.
 pub fn replica_role(source: &Source, report: Option<&SourceLinkStatus>) -> Reply<'static> {
     let (state, offset) = match source.position.phase {
         _ if is_link_up(source, report) => ("connected", source.position.offset as i64),

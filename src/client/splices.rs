@@ -12,7 +12,7 @@ pub struct Splices {
 }
 
 impl Splices {
-    /// Appends a bulk string to `out`, but for its bytes.
+    /// Appends a bulk string's framing to `out`, and keeps its payload by reference.
     pub(super) fn push(&mut self, value: Bytes, out: &mut Vec<u8>) {
         encode_bulk_header(value.len(), out);
         self.bytes += value.len();
@@ -37,7 +37,7 @@ impl Splices {
         self.bytes = 0;
     }
 
-    /// The whole output, of which `out` is the buffer, without its first `skipped` bytes.
+    /// The slices of `out` interleaved with the values, after the first `skipped` bytes.
     pub fn slices<'s>(
         &'s self,
         out: &'s [u8],

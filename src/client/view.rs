@@ -9,7 +9,7 @@ use super::connection::Client;
 
 /// A connection as `CLIENT LIST` shows it.
 pub struct ClientView<'v> {
-    /// What [`Clients`](super::Clients) knows it by.
+    /// The connection's id in [`Clients`](super::Clients).
     pub id: u64,
     pub session: &'v Session,
     pub descriptor: i32,
@@ -20,7 +20,7 @@ pub struct ClientView<'v> {
 }
 
 impl Client {
-    /// Its line of `CLIENT LIST`, without what is known of its socket alone.
+    /// The client's `CLIENT LIST` line, with placeholders for the socket's fields.
     pub fn line(&self) -> String {
         let view = ClientView {
             id: 0,
@@ -83,7 +83,7 @@ impl ClientView<'_> {
         )
     }
 
-    /// Redis' letters for what a connection is and does.
+    /// The `flags` field, in Redis' letters.
     fn flags(&self) -> String {
         let tracking = &self.session.tracking;
         let letters = [

@@ -1,7 +1,7 @@
 //! How a command uses its keys, in the terms of `COMMAND INFO`'s key specifications.
 //!
-//! What flags and route say is the default (a read: `RO access`; a write: `RW access update`); the
-//! list here is of those that differ. Introspection reads it, and who asks what a user may do.
+//! The default follows from the flags and route (a read: `RO access`; a write: `RW access update`); this file lists the
+//! exceptions. Introspection and ACL checks use it.
 
 use crate::acl::Permission;
 use crate::catalog::version;
@@ -23,38 +23,38 @@ const fn access(mode: &'static str, effects: &'static [&'static str]) -> Access 
 
 /// Reads the value.
 const READ: Access = access("RO", &["access"]);
-/// Looks at the key without returning anything of its value.
+/// Reads the key's metadata without returning its data.
 const INSPECT: Access = access("RO", &[]);
-/// Returns something of the old value and changes it.
+/// Returns data from the old value and changes it.
 const MODIFY: Access = access("RW", &["access", "update"]);
-/// Changes the value, whatever it was, into another.
+/// Changes the value without returning its data.
 const UPDATE: Access = access("RW", &["update"]);
-/// Returns something of the value, and may keep it in another form.
+/// Returns data from the value, and may re-encode it.
 const REENCODE: Access = access("RW", &["access"]);
-/// Returns something of the old value and adds to it.
+/// Reads the old value and adds to it.
 const GROW: Access = access("RW", &["access", "insert"]);
 /// Adds to the value.
 const INSERT: Access = access("RW", &["insert"]);
-/// Takes from the value.
+/// Removes part of the value.
 const DELETE: Access = access("RW", &["delete"]);
-/// Takes from the value, and changes what stays.
+/// Removes part of the value and updates the rest.
 const UPDATE_DELETE: Access = access("RW", &["update", "delete"]);
-/// Takes from the value and returns what it took.
+/// Removes part of the value and returns it.
 const POP: Access = access("RW", &["access", "delete"]);
 /// Writes over the value.
 const OVERWRITE: Access = access("OW", &["update"]);
-/// Writes a value where none was.
+/// Creates a key that did not exist.
 const CREATE: Access = access("OW", &["insert"]);
 /// Removes the key.
 const REMOVE: Access = access("RM", &["delete"]);
-/// A channel, which stands where a key does.
+/// A channel in a key's position.
 const NO_KEY: Access = access("not_key", &[]);
 /// Depends on the options.
 const VARIABLE: Access = access("RW", &["access", "update", "variable_flags"]);
 /// Removes the key, after comparing its value if the options say so.
 const VARIABLE_DELETE: Access = access("RW", &["delete", "variable_flags"]);
 
-/// Names, what is done to the first key, and to those behind it where that differs.
+/// (command names, access to the first key, access to the other keys if it differs)
 const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
     (
         &[
@@ -208,7 +208,7 @@ const OVERRIDES: &[(&[&str], Access, Option<Access>)] = &[
 ];
 
 impl Access {
-    /// What `spec` does to its first key, and to those behind it.
+    /// The access of `spec` to its first key, and to its other keys.
     pub fn of(spec: &Spec) -> (Access, Access) {
         let (first, rest) = OVERRIDES
             .iter()
@@ -217,7 +217,7 @@ impl Access {
         (first, rest.unwrap_or(first))
     }
 
-    /// As [`Access::of`], for one request: what depends on its options is settled.
+    /// [`Access::of`] for one request, with option-dependent access resolved.
     pub fn of_request(spec: &Spec, args: Args<'_>) -> (Access, Access) {
         let (first, rest) = Self::of(spec);
         if !first.varies() {
@@ -257,7 +257,7 @@ impl Access {
         self.mode == "RO" || self.effects.contains(&"access")
     }
 
-    /// What a user has to be allowed to do with the key.
+    /// The ACL permission that this access needs.
     pub fn permission(self) -> Permission {
         let effects = self.effects.iter().map(|effect| match *effect {
             "access" => Permission::READ,
@@ -267,12 +267,12 @@ impl Access {
         effects.fold(Permission::NONE, Permission::and)
     }
 
-    /// Whether it is about keys, and not about channels.
+    /// Whether the argument is a key rather than a channel.
     pub fn is_key(self) -> bool {
         self != NO_KEY
     }
 
-    /// Whether the request's options say what it is.
+    /// Whether the access depends on the request's options.
     pub fn varies(self) -> bool {
         self == VARIABLE || self == VARIABLE_DELETE
     }

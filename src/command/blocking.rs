@@ -1,46 +1,42 @@
-//! Commands that wait for their keys, and how a family of commands uses what does the waiting.
+//! The interface between blocking commands and the wait queues.
 //!
-//! A command waits where its table entry says how ([`Spec::waits`](super::Spec::waits), and the flag
-//! `BLOCKING`). For that the family gives:
-//! - **a handler that does not wait.** It does what can be done now. Where there is nothing it answers null,
-//!   which is also the reply in a transaction and in a script, and changes nothing but a mark that it was there
-//!   ([`BlockingSpec::writes_when_empty`]). It checks all arguments, the timeout among them ([`parse_timeout_s`], [`check_timeout_ms`]), before it
-//!   looks at a key.
-//! - **a [`BlockingSpec`]**: for how long a request waits, for which of its keys, and how many waiting
-//!   requests a value may serve.
+//! A command can block if its spec has [`Spec::waits`](super::Spec::waits) and the `BLOCKING` flag. Its family
+//! provides:
+//! - **a non-blocking handler.** If it finds no data it returns null, which is also the reply in a transaction or
+//!   script, and changes at most bookkeeping state ([`BlockingSpec::writes_when_empty`]). It validates all arguments,
+//!   including the timeout ([`parse_timeout_s`], [`check_timeout_ms`]), before it reads a key.
+//! - **a [`BlockingSpec`]**: a request's timeout, the keys that it waits on, and how many waiters a value can serve.
 //!
-//! The rest follows. A client whose request answered null waits from that place of the log on
-//! (`shard/waiting`). Once a key that it waits for has a value that may serve it, the same request runs
-//! again, a write through the log and a read at a position of it, until it answers anything but null.
-//! Timeouts, `CLIENT UNBLOCK`, `CLIENT LIST`, clients that leave, and pipelines need nothing from the
-//! family.
+//! A client whose request returned null waits from that log position on (`shard/waiting`). When one of its keys has a
+//! value that may serve it, the request is retried (a write through the log, a read at a log position) until it returns
+//! something other than null. Timeouts, `CLIENT UNBLOCK`, `CLIENT LIST`, disconnects and pipelines need no support from
+//! the family.
 
 use crate::resp::{Args, Error, parse_double};
 use crate::value::ValueRef;
 
 use super::context::Context;
 
-/// How the requests of a command wait.
+/// How a command's requests block.
 #[derive(Debug)]
 pub struct BlockingSpec {
-    /// For how long a request waits, in ms; 0: for ever. `None`: it does not wait (`XREAD` without
-    /// `BLOCK`). Asked only of requests that the handler took.
+    /// A request's timeout in ms; 0 means no limit. `None` if the request does not block (`XREAD` without `BLOCK`).
+    /// Called only for requests that the handler accepted.
     pub timeout_ms: fn(Args<'_>) -> Option<u64>,
-    /// It waits for so many of its keys, from the first one on.
+    /// How many of the request's keys it waits on, counted from the first.
     pub keys: usize,
-    /// How many of the requests that wait for a key in one line may come to an end with this value, `None`
-    /// where the key is gone: no more are run.
+    /// The most waiters of the named queue that a key's value (`None` if deleted) can unblock. No more are retried.
     pub serves: fn(Option<ValueRef<'_>>, &[u8]) -> usize,
-    /// The name of the line in which a request waits: those of a family that do not take from each other
-    /// have different ones.
+    /// The name of the queue in which a request waits. Requests that do not compete for the same data use different
+    /// queues.
     pub queue: fn(Args<'_>) -> Vec<u8>,
-    /// Whether a request that finds nothing leaves a mark all the same. Then it always goes through the log;
-    /// else one that comes again and again may be a read.
+    /// Whether a request that finds no data still changes state, and so always goes through the log. Otherwise a
+    /// repeated request may run as a read.
     pub writes_when_empty: bool,
-    /// The arguments with which the request runs again, where they are others than it came with: what
-    /// they mean at its own place in the log (the id `$` of `XREAD`). The name is left out.
+    /// Computes the arguments for retries, without the command name, if the original ones depend on the request's log
+    /// position (the id `$` of `XREAD`).
     pub retry_args: Option<RetryArgsFn>,
-    /// What else ends the wait of a consumer of a group.
+    /// Additional wake-up conditions for a stream group's consumer.
     pub group_reader: Option<GroupReader>,
 }
 
@@ -50,25 +46,24 @@ pub type RetryArgsFn = fn(&Context<'_>, Args<'_>) -> Vec<Vec<u8>>;
 /// See [`GroupReader::error`].
 pub type QueueErrorFn = fn(Option<ValueRef<'_>>, &[u8], &[u8]) -> Option<Error>;
 
-/// A consumer's wait also ends when its group is gone, and when a pending entry has been idle for long enough.
+/// A consumer's wait also ends when its group is deleted, and when a pending entry has been idle for long enough.
 #[derive(Debug)]
 pub struct GroupReader {
-    /// The error for the requests of a line, given the value, the key and the line's name. It is their reply
-    /// even if the group is back by the time that they run again and find nothing.
+    /// The error for a queue's waiters, given the value, the key and the queue's name. It is their reply even if the
+    /// group exists again when they are retried and find nothing.
     pub error: QueueErrorFn,
-    /// When a request that has found nothing may find something though nobody changes its keys, in Unix ms:
-    /// then it runs again.
+    /// When to retry a request even if its keys do not change, in Unix ms.
     pub retry_at_ms: fn(&Context<'_>, Args<'_>) -> Option<u64>,
-    /// For how long an entry has to be idle before the request claims it; `None`: it claims nothing.
+    /// The idle time after which the request claims an entry; `None` without `CLAIM`.
     pub min_idle_ms: fn(Args<'_>) -> Option<u64>,
-    /// No entry of a line's group was delivered before this time, in Unix ms.
+    /// A lower bound on the delivery times of the pending entries of a queue's group, in Unix ms.
     pub pending_since_ms: fn(Option<ValueRef<'_>>, &[u8]) -> Option<u64>,
 }
 
-/// A timeout in seconds and parts of them, as ms.
+/// Parses a timeout in fractional seconds, and returns it in ms.
 ///
 /// # Errors
-/// As in Redis, where it is no number, or not [`check_timeout_ms`].
+/// Redis' errors if the argument is not a number or fails [`check_timeout_ms`].
 pub fn parse_timeout_s(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not a float or out of range";
     let ms = parse_double(argument).ok_or(Error::fixed(text))? * 1000.0;
@@ -78,10 +73,10 @@ pub fn parse_timeout_s(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     }
 }
 
-/// A timeout of so many ms.
+/// Validates a timeout in ms.
 ///
 /// # Errors
-/// As in Redis, where it is negative or ends past all time.
+/// Redis' errors if the timeout is negative or its deadline overflows.
 pub fn check_timeout_ms(ms: i64, now_ms: u64) -> Result<u64, Error> {
     match u64::try_from(ms) {
         Err(_) => Err(Error::fixed("ERR timeout is negative")),

@@ -20,7 +20,7 @@ use super::spec::{Keys, Spec};
 use super::split::Split;
 use super::table::by_name;
 
-/// What a request runs.
+/// Identifies the code that a request runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScriptName {
     Script(Sha),
@@ -28,7 +28,7 @@ pub enum ScriptName {
 }
 
 impl ScriptName {
-    /// What an `EVAL`, `EVALSHA` or `FCALL` runs, and the slot of its keys: 0 without keys. `None` for another
+    /// The code that an `EVAL`, `EVALSHA` or `FCALL` runs, and the slot of its keys: 0 without keys. `None` for another
     /// command, for a malformed one, and for keys of several slots.
     pub fn of(spec: &Spec, args: Args<'_>) -> Option<(ScriptName, u16)> {
         let name = match spec.name {

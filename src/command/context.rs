@@ -1,4 +1,4 @@
-//! What a handler works on.
+//! The execution context of a command handler.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::resp::{Args, Error};
 use crate::slot::{shard_of, slot_of};
 use crate::value::{StringRef, Structure, Value};
 
-/// Deterministic randomness. A mutation's is seeded by the entry and its place in it, so that every
-/// replica draws the same; reads share one that their shard keeps.
+/// A deterministic random generator. For a mutation it is seeded from the log entry and the position in it, so every
+/// replica gets the same numbers. Reads share one generator per shard.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
@@ -40,37 +40,37 @@ impl Rng {
 /// The keyspace as one command sees it.
 pub struct Context<'c> {
     pub keyspace: &'c mut Keyspace,
-    /// Every shard's keyspace by its number, nothing in the place of this one, where the command may
-    /// touch any key; empty where all that it touches is here.
+    /// For a command that may touch any key: all keyspaces, indexed by shard, with a placeholder for this one.
+    /// Otherwise empty.
     pub others: &'c mut [Keyspace],
-    /// What all nodes share besides keys, as it is at this position.
+    /// The catalog at this log position.
     pub catalog: &'c Catalog,
-    /// The same as the command leaves it, where it changes it ([`Context::change_catalog`]).
+    /// The new catalog, if the command changes it ([`Context::change_catalog`]).
     pub changed_catalog: &'c mut Option<Arc<Catalog>>,
-    /// Whose rights bind what a script calls; `None`: nobody's do.
+    /// The user whose ACL rules restrict a script's calls; `None` means unrestricted.
     pub user: Option<Arc<User>>,
-    /// What the command changes is told there.
+    /// Collects the command's changes.
     pub sink: &'c mut ChangeSink,
     /// The selected database.
     pub db: usize,
-    /// The time of the mutation (the leader's stamp), or of the read.
+    /// The time of the mutation (the leader's timestamp), or of the read.
     pub now_ms: u64,
-    /// Keys that expire up to then are gone: `now_ms`, but 0 for what a server has sent that the cluster follows,
-    /// since that one says when a key is gone.
+    /// Keys that expire by this time count as missing. It is `now_ms`, or 0 for a command from the replication source,
+    /// which decides expiry itself.
     pub expiry_cutoff_ms: u64,
-    /// The mutation's place in the log, stamped on every key it changes.
+    /// The mutation's log position, which becomes the version of every key that it changes.
     pub version: u64,
     pub rng: &'c mut Rng,
     /// This keyspace's shard and how many there are, for cursors.
     pub shard: usize,
     pub shards: usize,
-    /// Whether the reply goes out in RESP3: some replies differ in more than form.
+    /// Whether the client uses RESP3, in which some replies have a different structure.
     pub resp3: bool,
-    /// Whether memory was full when the command was taken: what a script calls may take no more.
+    /// Whether memory was full when the command was admitted. If so, a script's calls may not use more.
     pub is_memory_full: bool,
     /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::legacy`]).
     pub is_legacy: bool,
-    /// Whether this node took the command from its client: messages for other nodes leave from here alone.
+    /// Whether this node received the command from its client. Only that node sends messages to other nodes.
     pub is_origin: bool,
     /// Whether a script has called the command.
     pub in_script: bool,
@@ -80,14 +80,14 @@ pub struct Context<'c> {
     pub subscriber_counts: Option<&'c [u8]>,
 }
 
-/// What a command hears that would reach from an eventual database into one with a log, or back.
+/// The error for a command that spans an eventual and a replicated database.
 pub const MIXED_DB_KINDS: Error = Error::fixed(
     "ERR one of the two databases is eventual and has no log: a command is about databases of one kind",
 );
 
 impl Context<'_> {
     /// # Errors
-    /// Where a database is eventual and the selected one is not, or the other way round.
+    /// Exactly one of `db` and the selected database is eventual.
     pub fn check_same_db_kind(&self, db: usize) -> Result<(), Error> {
         let catalog = self.latest_catalog();
         match catalog.is_eventual(db) == catalog.is_eventual(self.db) {
@@ -101,8 +101,8 @@ impl Context<'_> {
         self.keyspace.db(self.db)
     }
 
-    /// Prefetches the next keys of a multi-key command when its turn comes to key `number`, counted from 0. Every
-    /// `step`th argument is a key.
+    /// Prefetches the next keys of a multi-key command that has reached key `number`, counted from 0. Every `step`th
+    /// argument is a key.
     #[inline]
     pub fn prefetch(&self, args: Args<'_>, number: usize, step: usize) {
         let first = 1 + number * step;
@@ -112,13 +112,13 @@ impl Context<'_> {
         }
     }
 
-    /// The gate for changes to the selected database.
+    /// The write handle of the selected database.
     #[inline]
     pub fn write_handle(&mut self) -> WriteHandle<'_> {
         self.write_handle_of(self.db)
     }
 
-    /// The gate for changes to database `db`.
+    /// The write handle of database `db`.
     #[inline]
     pub fn write_handle_of(&mut self, db: usize) -> WriteHandle<'_> {
         let database = self.keyspace.db_mut(db);
@@ -126,7 +126,7 @@ impl Context<'_> {
             .legacy(self.is_legacy)
     }
 
-    /// Whether a server has sent this that the cluster follows.
+    /// Whether the command came from the replication source.
     pub fn is_from_source(&self) -> bool {
         self.expiry_cutoff_ms == 0
     }
@@ -137,16 +137,16 @@ impl Context<'_> {
         self.catalog.version() >= version
     }
 
-    /// The catalog with what this command, or one before it in the same transaction, has changed.
+    /// The catalog, including changes by this command and earlier ones in its transaction.
     pub fn latest_catalog(&self) -> &Catalog {
         self.changed_catalog.as_deref().unwrap_or(self.catalog)
     }
 
-    /// Changes the catalog, for all that runs from here on. Only a command that every shard runs may do
-    /// so, or one that has every shard's keyspace at hand: then the others are told.
+    /// Changes the catalog for all later commands. Allowed only in a command that runs on every shard, or that has
+    /// borrowed all keyspaces; the other shards are then notified.
     ///
     /// # Errors
-    /// Where the rows are none that this build knows. Nothing is changed then.
+    /// This build does not recognize the rows. Nothing is changed.
     pub fn change_catalog(&mut self, change: Change) -> Result<(), Error> {
         let mut next = self.latest_catalog().clone();
         next.apply_change(change)
@@ -155,7 +155,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Randomness for this command alone, which may be drawn from while the keyspace is read.
+    /// A separate generator for this command, usable while the keyspace is borrowed.
     pub fn fork_rng(&mut self) -> Rng {
         match self.is_legacy {
             true => self.rng.clone(),
@@ -163,60 +163,59 @@ impl Context<'_> {
         }
     }
 
-    /// The entry of a key that is there, for a read.
+    /// Looks up an unexpired key for a read.
     #[inline]
     pub fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         self.keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
     }
 
-    /// The entry of a key that is there, for a write that looks before it changes: `INFO` does not
-    /// count it among the hits and misses.
+    /// Looks up an unexpired key without counting a hit or miss in `INFO`. Writes use it to inspect a key first.
     #[inline]
     pub fn peek_entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         self.keyspace.db(self.db).peek(key, self.expiry_cutoff_ms)
     }
 
-    /// The entry of a key that is there, for changing.
+    /// Looks up an unexpired key for a write.
     #[inline]
     pub fn entry_mut(&mut self, key: &[u8]) -> Option<EntryMut<'_>> {
         self.write_handle().entry(key)
     }
 
-    /// The structure behind `key`, `None` when the key is absent.
+    /// The structure at `key`, or `None` if the key is missing.
     ///
     /// # Errors
-    /// `WRONGTYPE` when the key holds another kind.
+    /// `WRONGTYPE` when the key holds another type.
     #[inline]
     pub fn read<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
         of_kind(self.entry(key))
     }
 
-    /// As [`Context::read`], for a write that looks before it changes ([`Context::peek_entry`]).
+    /// [`Context::read`] without counting a hit or miss ([`Context::peek_entry`]).
     #[inline]
     pub fn peek<K: Structure>(&self, key: &[u8]) -> Result<Option<&K>, Error> {
         of_kind(self.peek_entry(key))
     }
 
-    /// The string behind `key`, `None` when the key is absent.
+    /// The string at `key`, or `None` if the key is missing.
     ///
     /// # Errors
-    /// `WRONGTYPE` when the key holds another kind.
+    /// `WRONGTYPE` when the key holds another type.
     #[inline]
     pub fn read_string(&self, key: &[u8]) -> Result<Option<StringRef<'_>>, Error> {
         string_of(self.entry(key))
     }
 
-    /// As [`Context::read_string`], for a write that looks before it changes.
+    /// [`Context::read_string`] without counting a hit or miss.
     #[inline]
     pub fn peek_string(&self, key: &[u8]) -> Result<Option<StringRef<'_>>, Error> {
         string_of(self.peek_entry(key))
     }
 
-    /// The structure behind `key`, marked as changed; `None` when the key is absent. Look with
-    /// [`Context::peek`] first where the command may turn out to change nothing.
+    /// The structure at `key`, marked as changed, or `None` if the key is missing. Check with [`Context::peek`] first
+    /// if the command may be a no-op.
     ///
     /// # Errors
-    /// `WRONGTYPE` when the key holds another kind.
+    /// `WRONGTYPE` when the key holds another type.
     #[inline]
     pub fn change<K: Structure>(&mut self, key: &[u8]) -> Result<Option<ValueMut<'_, K>>, Error> {
         match self.entry_mut(key) {
@@ -225,7 +224,7 @@ impl Context<'_> {
         }
     }
 
-    /// As [`Context::change`], of a string.
+    /// [`Context::change`] for a string.
     #[inline]
     pub fn change_string(&mut self, key: &[u8]) -> Result<Option<StringMut<'_>>, Error> {
         match self.entry_mut(key) {
@@ -234,19 +233,19 @@ impl Context<'_> {
         }
     }
 
-    /// The string behind `key`, marked as changed; an empty one where the key is absent.
+    /// The string at `key`, marked as changed. A missing key is created empty.
     ///
     /// # Errors
-    /// `WRONGTYPE` when the key holds another kind.
+    /// `WRONGTYPE` when the key holds another type.
     pub fn change_or_create_string(&mut self, key: &[u8]) -> Result<StringMut<'_>, Error> {
         let changed = self.write_handle().change_or_create_string(key);
         changed.ok_or(Error::WRONG_TYPE)
     }
 
-    /// The structure behind `key`, marked as changed, made with `create` where the key is absent.
+    /// The structure at `key`, marked as changed. A missing key is created with `create`.
     ///
     /// # Errors
-    /// `WRONGTYPE` when the key holds another kind.
+    /// `WRONGTYPE` when the key holds another type.
     pub fn change_or_create<K: Structure>(
         &mut self,
         key: &[u8],
@@ -256,12 +255,12 @@ impl Context<'_> {
         changed.ok_or(Error::WRONG_TYPE)
     }
 
-    /// Sets a key whatever was there; `expires_at_ms` 0 = never.
+    /// Sets a key, replacing any value. An `expires_at_ms` of 0 means never.
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
         self.write_handle().set(key, value, expires_at_ms);
     }
 
-    /// Sets a key to the collection that a command has found, without expiry. An empty one leaves no key.
+    /// Stores a command's result collection without an expiry. An empty result deletes the key.
     pub fn store(&mut self, key: &[u8], result: Value) {
         match result.is_empty_collection() {
             true => drop(self.remove(key)),
@@ -269,12 +268,12 @@ impl Context<'_> {
         }
     }
 
-    /// Moves the expiry of a key that is there; 0 takes it away.
+    /// Sets an existing key's expiry; 0 removes it.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) {
         self.write_handle().set_expiry(key, expires_at_ms);
     }
 
-    /// Removes a key. Answers whether it was there (a key past its expiry was not).
+    /// Removes a key. Returns whether it existed and had not expired.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.write_handle().remove(key).is_some()
     }
@@ -289,8 +288,7 @@ impl Context<'_> {
         }
     }
 
-    /// As [`Context::entry`], for a key that may lie on any shard: one that the command names only
-    /// while it runs.
+    /// [`Context::entry`] for a key on any shard, such as one that the command computes while it runs.
     pub fn entry_anywhere(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
@@ -300,8 +298,7 @@ impl Context<'_> {
         keyspace.db(self.db).get(key, self.expiry_cutoff_ms)
     }
 
-    /// The entry of a key of any database on any shard, also where it is past its expiry: what a command has
-    /// left there.
+    /// Looks up a key in any database on any shard, even if expired, to inspect the state after a command.
     pub fn raw_entry(&self, db: u8, key: &[u8]) -> Option<EntryRef<'_>> {
         let shard = self.shard_of(key);
         let keyspace = match shard == self.shard {
@@ -311,12 +308,12 @@ impl Context<'_> {
         keyspace.db(db.into()).peek(key, 0)
     }
 
-    /// Runs `act` where a key lies that may do so on any shard, for changing or creating it.
+    /// Runs `act` on the shard that owns `key`, to change or create the key.
     pub fn on_shard_of<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Context<'_>) -> R) -> R {
         self.on_shard(self.shard_of(key), act)
     }
 
-    /// Runs `act` with the keyspace of a shard: this one, or another where the others are at hand.
+    /// Runs `act` with a shard's keyspace: this one, or a borrowed one.
     pub(super) fn on_shard<R>(
         &mut self,
         shard: usize,
@@ -332,14 +329,14 @@ impl Context<'_> {
         result
     }
 
-    /// Takes another shard's keyspace for its own, which goes to its place among the others. O(1).
+    /// Makes another shard's keyspace the current one, and puts this one back into `others`. O(1).
     fn switch_shard(&mut self, shard: usize) {
         std::mem::swap(self.keyspace, &mut self.others[shard]);
         self.others.swap(shard, self.shard);
         self.shard = shard;
     }
 
-    /// The shard whose keyspace has the key, of those at hand.
+    /// The shard that owns a key, or this shard if no others are borrowed.
     fn shard_of(&self, key: &[u8]) -> usize {
         match self.others {
             [] => self.shard,

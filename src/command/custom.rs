@@ -22,31 +22,31 @@ use super::script_calls::{AllowedKeys, RunNested, ScriptCalls};
 use super::spec::{Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
 use super::table::{self, FAMILIES};
 
-/// Stand in the log for a command that writes, and for one that reads.
+/// Ids of the placeholders that carry a custom write and a custom read in the log.
 const WRITE_ID: u16 = 760;
 const READ_ID: u16 = 761;
 
-/// The first number of a registered command.
+/// The id of the first custom command.
 pub(super) const FIRST_ID: u16 = 800;
 
-/// How many there may be: users' rights know no higher numbers.
+/// The most custom commands: ACL permissions cover only ids below `IDS_MAX`.
 const COUNT_MAX: usize = IDS_MAX - FIRST_ID as usize;
 
-/// What a command is given to work with.
+/// A custom command's access to the data.
 pub trait Replica {
-    /// Runs a command at this place of the log; its own error comes as [`Reply::Error`].
+    /// Runs a command at this log position. A failure is returned as [`Reply::Error`].
     fn call(&mut self, args: Args<'_>) -> Reply<'static>;
 
-    /// Shows the application's value under a key; `None` where the key is absent.
+    /// Calls `visit` with the custom value at `key`, or with `None` if the key is missing.
     ///
     /// # Errors
-    /// The key holds something else, or may not be touched.
+    /// The key holds a built-in type, or the command may not access it.
     fn look(&mut self, key: &[u8], visit: &mut dyn FnMut(Option<&Custom>)) -> Result<(), Error>;
 
-    /// Changes the application's value under a key, which `create` makes where the key is absent.
+    /// Changes the custom value at `key`. A missing key is created with `create`.
     ///
     /// # Errors
-    /// The key holds something else, or a value of another type; or it may not be changed.
+    /// The key holds another type, or the command may not change it.
     fn change(
         &mut self,
         key: &[u8],
@@ -62,8 +62,8 @@ pub trait Replica {
     fn random(&mut self) -> u64;
 }
 
-/// What a command does with its arguments, the name first. The same on every replica: a function of these,
-/// and of what it asks the replica.
+/// A custom command's handler; argument 0 is the name. It must be deterministic: a function of the arguments and of the
+/// results from [`Replica`].
 pub type Function = Box<dyn Fn(&mut dyn Replica, Args<'_>) -> Outcome<'static> + Send + Sync>;
 
 struct Registered {
@@ -71,10 +71,10 @@ struct Registered {
     function: Function,
 }
 
-/// What was registered so far; `None` once the table stands.
+/// The commands registered so far; `None` once the command table is built.
 static REGISTERED: Mutex<Option<Vec<(Spec, Function)>>> = Mutex::new(Some(Vec::new()));
 
-/// By name.
+/// The custom commands, sorted by name.
 static ALL: LazyLock<Vec<Registered>> = LazyLock::new(|| {
     let mut registered = REGISTERED.lock();
     let mut all = registered.take().unwrap_or_default();
@@ -87,15 +87,15 @@ static ALL: LazyLock<Vec<Registered>> = LazyLock::new(|| {
     custom.collect()
 });
 
-/// The registered commands. From here on, no more are taken.
+/// The registered commands. Calling this closes registration.
 pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
     ALL.iter().map(|custom| custom.spec)
 }
 
-/// Puts a command into the table of this process; its number is given to it.
+/// Registers a command in this process. Its id is assigned when the table is built.
 ///
 /// # Errors
-/// When the table is in use already, is full, or has the name.
+/// The table is already built, is full, or has a custom command of this name.
 pub fn register(spec: Spec, function: Function) -> Result<(), String> {
     let mut registered = REGISTERED.lock();
     let Some(all) = &mut *registered else {
@@ -114,8 +114,8 @@ pub fn register(spec: Spec, function: Function) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether an application may not give this name, in lower case, to a command. Names that came after
-/// cluster version 1 stay free, so that no application breaks: its command hides the built-in one.
+/// Whether this lower-case name is reserved. Names added after cluster version 1 are not, so that no application
+/// breaks: its command shadows the built-in one.
 pub fn is_reserved(name: &str) -> bool {
     let mut built_in = FAMILIES.iter().flat_map(|family| family.iter());
     built_in.any(|spec| spec.name == name && spec.version == version::FIRST)
@@ -127,7 +127,7 @@ fn by_name(name: &[u8]) -> Option<&'static Registered> {
     at.ok().map(|at| &ALL[at])
 }
 
-/// Appends a command of the application, as [`mutation::write`] does one of ours.
+/// Encodes a custom command, as [`mutation::write`] does a built-in one.
 #[cold]
 fn write_custom(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_>) {
     let name = std::iter::once(spec.name.as_bytes());
@@ -136,7 +136,7 @@ fn write_custom(out: &mut Vec<u8>, spec: &Spec, slot: u16, db: u8, args: Args<'_
     mutation::write_slices(out, id, slot, db, &named);
 }
 
-/// Appends a command of a client, whichever kind it is: see [`mutation::write`].
+/// Encodes a client's command, built-in or custom: see [`mutation::write`].
 #[inline]
 pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     match id.checked_sub(FIRST_ID) {
@@ -146,7 +146,7 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     }
 }
 
-/// The command itself with its arguments, where one from the log stands for it.
+/// Resolves a placeholder from the log to its custom command and arguments. Other commands are returned unchanged.
 #[inline]
 pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec, Args<'a>) {
     match spec.id {
@@ -158,7 +158,7 @@ pub fn resolve_placeholder<'s, 'a>(spec: &'s Spec, args: Args<'a>) -> (&'s Spec,
     }
 }
 
-/// The name of the command that stands at the start of `bytes`, where this process does not have it.
+/// The name of the custom command encoded at the start of `bytes`, if this process has not registered it.
 pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
     let name = mutation::first_argument(bytes).filter(|_| matches!(spec.id, WRITE_ID | READ_ID))?;
     by_name(name)
@@ -166,7 +166,7 @@ pub fn unregistered_name(spec: &Spec, bytes: &[u8]) -> Option<String> {
         .then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// Which keys it may touch besides those that it names: any, where it names none.
+/// A custom command's key scope: its declared keys, or all keys if it declares none. `None` for a built-in command.
 pub(super) fn key_scope(spec: &Spec, args: Args<'_>) -> Option<KeyScope> {
     let (custom, _) = resolve_placeholder(spec, args);
     (custom.id >= FIRST_ID).then_some(match custom.keys {
@@ -175,7 +175,7 @@ pub(super) fn key_scope(spec: &Spec, args: Args<'_>) -> Option<KeyScope> {
     })
 }
 
-/// Runs a command of the application. `None` where it is none.
+/// Runs a custom command. Returns `None` for a built-in one.
 pub(super) fn run(
     spec: &Spec,
     context: &mut Context<'_>,
@@ -202,9 +202,9 @@ pub(super) fn run(
     let result = catch_unwind(AssertUnwindSafe(|| (custom.function)(&mut running, args)));
     Some(match result {
         Ok(outcome) => outcome,
-        // The engine's own, in the midst of a change: the node stops, as always.
+        // A panic in the engine may have left a change half done, so it stops the node.
         Err(panic) if running.in_engine.get() => resume_unwind(panic),
-        // What the application has changed so far was changed by whole commands, on every replica.
+        // A panic in the application leaves only completed changes, the same on every replica.
         Err(_) => Err(Error::new(format!(
             "ERR the command '{}' panicked: see the node's messages",
             spec.name
@@ -217,13 +217,13 @@ struct Invocation<'s, 'c> {
     command: (&'s Spec, Args<'s>),
     now_ms: u64,
     rng: Rng,
-    /// The engine is at work, and not the application.
+    /// Whether engine code is running, rather than the application's.
     in_engine: Cell<bool>,
 }
 
 impl Replica for Invocation<'_, '_> {
     fn call(&mut self, args: Args<'_>) -> Reply<'static> {
-        // One that called itself would end every node, and again at each start.
+        // Unbounded recursion would crash every node, and again on each replay.
         let named = args.at(0).and_then(table::by_name);
         if named.is_some_and(|spec| spec.id >= FIRST_ID) {
             let text = "ERR a command of the application cannot call another one";
@@ -264,7 +264,7 @@ impl Replica for Invocation<'_, '_> {
             if found.is_some_and(is_other) {
                 return Err(Error::WRONG_TYPE);
             }
-            // Before anything is touched: it is the application's.
+            // `create` is application code and may panic, so it runs before any change.
             in_engine.set(false);
             let created = found.is_none().then(create);
             in_engine.set(true);
@@ -307,7 +307,7 @@ pub(super) const SPECS: &[Spec] = &[
     placeholder(READ_ID, "__own_ro", Flags::READONLY),
 ];
 
-/// A command of an application: `arity`, `keys` and the rest as Redis counts them.
+/// The spec of a custom command. `arity`, `flags` and `keys` follow Redis' conventions.
 pub fn spec(
     name: &'static str,
     arity: i32,

@@ -1,12 +1,11 @@
 //! `EVAL`, `EVALSHA`, `FCALL` and their read-only forms.
 //!
-//! A script runs when its entry is applied, on every replica, in the engine of `lua/`. It is a function of
-//! the entry and the state. So is what is kept of scripts: `EVALSHA` finds one where the log has it,
-//! whichever node it is sent to.
+//! A script runs on every replica when its entry is applied, in the engine of `lua/`. Its result depends only on the
+//! entry and the state. The script cache is replicated too, so `EVALSHA` finds a script on any node.
 //!
-//! A script may touch keys that it does not name, unless `script-undeclared-keys` says otherwise
-//! ([`Undeclared`]). So the shards that it does not name wait at its position ([`key_scope`]), unless its code shows that
-//! it does not (`confinement.rs`). They also wait if `EVAL` brings a new script: every shard keeps it.
+//! A script may touch undeclared keys, unless `script-undeclared-keys` forbids it ([`Undeclared`]). So all other shards
+//! wait at its log position ([`key_scope`]), unless its code proves it confined (`confinement.rs`). They also wait if
+//! `EVAL` carries a new script, which every shard must cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,20 +29,20 @@ const NO_SCRIPT: Error = Error::fixed("NOSCRIPT No matching script. Please use E
 /// Index of the entry whose scripts do not run; 0 for none.
 static SKIPPED: AtomicU64 = AtomicU64::new(0);
 
-/// Has the scripts of the entry at `index` answer with an error instead of running: the way out where one
-/// ends the process whenever the log is replayed. It is to be the same on every node.
+/// Makes the scripts in the entry at `index` return an error instead of running. This recovers from a script that
+/// crashes the process on every replay. All nodes must use the same index.
 pub fn skip_scripts_of(index: u64) {
     SKIPPED.store(index, Ordering::Relaxed);
 }
 
-/// Whether `EVAL` or `EVAL_RO` brings a script that the catalog does not have. The latter changes nothing,
-/// so somebody else has to keep it, by [`KEEP`](super::families::scripting::CACHE_SCRIPT).
+/// Whether an `EVAL` or `EVAL_RO` carries a script that is not cached. `EVAL_RO` cannot write, so the caller must cache
+/// its script with [`CACHE_SCRIPT`](super::families::scripting::CACHE_SCRIPT).
 pub fn has_uncached_script(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> bool {
     matches!(spec.name, "eval" | "eval_ro")
         && catalog.script(Sha::of(args.get(1)).as_bytes()).is_none()
 }
 
-/// Which keys a command of this family may touch besides those that it names.
+/// Which undeclared keys a scripting command may touch.
 pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeyScope {
     if let Some(scope) = custom::key_scope(spec, args) {
         return scope;
@@ -54,7 +53,7 @@ pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeySc
     }
     match catalog.undeclared_keys() {
         Undeclared::All => KeyScope::All,
-        // Every shard is to keep it.
+        // Every shard must cache the new script.
         _ if spec.id != EVAL_RO && has_uncached_script(catalog, spec, args) => KeyScope::All,
         Undeclared::Slot => KeyScope::Slot,
         Undeclared::None => KeyScope::Named,
@@ -64,7 +63,7 @@ pub(super) fn key_scope(catalog: &Catalog, spec: &Spec, args: Args<'_>) -> KeySc
 /// Runs the script of a request. `inner` runs each command that it calls.
 ///
 /// # Errors
-/// What the script answers as an error, what is wrong with the request, `NOSCRIPT`.
+/// The script's error reply, an invalid request, or `NOSCRIPT`.
 pub(super) fn run(
     spec: &Spec,
     context: &mut Context<'_>,
@@ -92,7 +91,7 @@ pub(super) fn run(
         protocol: protocol(context),
         limits: limits(context.catalog),
     };
-    // What holds the script must outlive its calls, which may change the catalog.
+    // Keep the catalog that holds the script alive: the script's calls may replace it.
     let changed_catalog = context.changed_catalog.clone();
     let catalog = changed_catalog.as_deref().unwrap_or(context.catalog);
     let allowed = AllowedKeys::of(catalog, context, keys);
@@ -131,7 +130,7 @@ pub(super) fn run(
         Some(script) => script.body,
         None if is_evalsha => return Err(NO_SCRIPT),
         None => {
-            // What is no script is not kept.
+            // Only a script that compiles is cached.
             lua::check(args.get(1), input.limits.version)?;
             if !is_read_only
                 && let Some(change) = catalog.with_script(sha.as_bytes(), args.get(1), false)
@@ -205,7 +204,7 @@ fn has_flag(body: &[u8], name: &[u8]) -> bool {
     flags.any(|flag| flag.trim_ascii() == name)
 }
 
-/// How many keys are named.
+/// Parses and validates `numkeys`.
 fn parse_numkeys(args: Args<'_>, is_function: bool) -> Result<usize, Error> {
     let count = parse_int(args.get(2)).ok_or(match is_function {
         true => Error::fixed("ERR Bad number of keys provided"),

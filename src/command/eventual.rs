@@ -1,6 +1,6 @@
-//! Commands in an eventual database, where nodes write at once and the newest write of a key wins as a whole.
+//! The commands allowed in an eventual database, where nodes write concurrently and a key's last write wins.
 //!
-//! What is refused would lose something silently: of two changes of one list, one would be gone.
+//! The other commands could lose data silently: of two concurrent changes to a list, only one would survive.
 
 use std::sync::LazyLock;
 
@@ -12,7 +12,6 @@ use super::spec::{Group, Keys, Spec};
 use super::table::table;
 use super::transaction::REFUSED;
 
-/// Those that work.
 const ALLOWED: &[&str] = &[
     "dbsize",
     "decr",
@@ -64,12 +63,12 @@ const ALLOWED: &[&str] = &[
     "unlink",
 ];
 
-/// An application's own command may have the name of one in the list.
+/// Checks the id too, because a custom command may shadow a listed name.
 fn is_listed(spec: &Spec) -> bool {
     spec.id < super::custom::FIRST_ID && ALLOWED.contains(&spec.name)
 }
 
-/// By the commands' ids.
+/// Indexed by command id.
 static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
     let mut allowed = vec![false; usize::from(REFUSED) + 1];
     allowed[usize::from(REFUSED)] = true;
@@ -81,13 +80,13 @@ static IS_ALLOWED: LazyLock<Vec<bool>> = LazyLock::new(|| {
     allowed
 });
 
-/// Concurrent increments are added up, which no bound survives; floats depend on the order.
+/// Concurrent increments are summed, so no bound can be enforced, and a float sum depends on the order.
 const BOUNDED: Error = Error::fixed(
     "ERR INCREX with BYFLOAT, LBOUND, UBOUND or SATURATE is refused in an eventual database: other nodes \
      may increment at the same moment. Use a database with a log",
 );
 
-/// Why a command is refused in an eventual database, where it is.
+/// The error for a command that an eventual database does not allow, or `None`.
 #[inline]
 pub fn refused_by_eventual(spec: &Spec, args: Args<'_>) -> Option<Error> {
     let is_allowed = IS_ALLOWED.get(usize::from(spec.id)).copied();
@@ -115,12 +114,12 @@ fn refusal(spec: &Spec, args: Args<'_>) -> Error {
     ))
 }
 
-/// Whether a command is about no key of the selected database: it goes its usual way, through the log.
+/// Whether a command is independent of the selected database, and so takes its normal route.
 pub fn is_db_independent(spec: &Spec) -> bool {
     matches!(spec.keys, Keys::None) && !ALLOWED.contains(&spec.name)
 }
 
-/// What a command adds to a number, if it does nothing else.
+/// The increment of a command that only adds to a counter.
 pub fn added_by(spec: &Spec, args: Args<'_>) -> Option<i64> {
     match spec.name {
         "incr" => Some(1),
@@ -132,7 +131,7 @@ pub fn added_by(spec: &Spec, args: Args<'_>) -> Option<i64> {
     }
 }
 
-/// Whether it runs a script, whose keys have to be named.
+/// Whether the command runs a script with declared keys.
 pub fn runs_script(spec: &Spec) -> bool {
     spec.group == Group::Scripting && spec.has_keys()
 }

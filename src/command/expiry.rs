@@ -1,4 +1,4 @@
-//! Times that arguments name: `EX`, `PXAT`, `EXPIRE` and the like.
+//! Parses time arguments: `EX`, `PXAT`, `EXPIRE` and the like.
 
 use crate::catalog::version;
 use crate::limits::EXPIRY_MS_MAX;
@@ -9,7 +9,7 @@ use super::context::Context;
 /// How a time is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
-    /// From now on.
+    /// Relative to now.
     Seconds,
     Milliseconds,
     /// Since the Unix epoch.
@@ -34,8 +34,7 @@ impl Unit {
         }
     }
 
-    /// The Unix time in ms that `time` stands for; it may lie in the past or before the epoch.
-    /// `None` when it does not fit.
+    /// Converts `time` to Unix ms, which may be in the past or negative. `None` on overflow.
     pub fn resolve(self, time: i64, now_ms: u64) -> Option<i64> {
         let time_ms = match self {
             Unit::Seconds | Unit::UnixSeconds => time.checked_mul(1000)?,
@@ -48,12 +47,12 @@ impl Unit {
     }
 }
 
-/// Which expiries a new one may take the place of.
+/// The condition for replacing an expiry: `NX`, `XX`, `GT` or `LT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Absent,
     Present,
-    /// The new one is later. Without any, nothing is later.
+    /// The new expiry is later. No expiry counts as infinitely late.
     Later,
     Earlier,
 }
@@ -87,11 +86,10 @@ impl Condition {
     }
 }
 
-/// The expiry that an option of `command` names, which must be above zero, as Unix time in ms. It
-/// may have passed.
+/// Parses a positive time argument of `command` into Unix ms, which may be in the past.
 ///
 /// # Errors
-/// Redis' when the time is no number, not above zero or too large.
+/// Redis' errors if the time is not an integer, is not positive or is too large.
 pub(super) fn expiry_at(time: &[u8], unit: Unit, now_ms: u64, command: &str) -> Result<u64, Error> {
     let time = parse_int(time).ok_or(Error::NOT_INTEGER)?;
     Some(time)
@@ -113,13 +111,13 @@ pub(super) fn reported(context: &Context<'_>, at_ms: u64) -> u64 {
 /// The timeout of `WAIT`, `WAITAOF` or `CLIENT PAUSE`, in ms.
 ///
 /// # Errors
-/// Redis' when it is no number, negative, or ends after the latest Unix time.
+/// Redis' errors if the timeout is not an integer, is negative, or its deadline overflows.
 pub fn timeout_ms(argument: &[u8], now_ms: u64) -> Result<u64, Error> {
     let text = "ERR timeout is not an integer or out of range";
     super::blocking::check_timeout_ms(parse_int(argument).ok_or(Error::fixed(text))?, now_ms)
 }
 
-/// Redis' text for a time that cannot be.
+/// Redis' error for an out-of-range expiry.
 pub(super) fn invalid_time(command: &str) -> Error {
     Error::new(format!("ERR invalid expire time in '{command}' command"))
 }

@@ -1,4 +1,5 @@
-//! The internal commands of partitioning. Numbers in their arguments are decimal.
+//! The internal commands that split a group: they transfer slots, drop unowned keys, measure slot sizes and mirror the
+//! shared catalog. Numeric arguments are decimal.
 
 use crate::catalog::{Change, version};
 use crate::keyspace::OrderSlice;
@@ -8,16 +9,17 @@ use crate::slot::{SlotRange, slot_of};
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Keys, Outcome, Route, Spec};
 
-/// `__release slot`: the group stops serving the slots from `slot` on. It stands for a split entry.
+/// `__release slot`: the group stops serving the slots from `slot` on. The command form of a split entry.
 pub const RELEASE: u16 = 550;
-/// `__acquire slot`: the new group serves them. It stands for a fork entry.
+/// `__acquire slot`: the new group starts serving the slots from `slot` on. The command form of a fork entry.
 pub const ACQUIRE: u16 = 551;
 /// `__drop end slice`: silently removes other groups' keys from a slice of the keyspace, and returns the number of keys
 /// visited. It fails unless the group's slots end at `end`. Only logged at cluster version 2.
 pub const DROP: u16 = 552;
-/// `__allowdrop end`: has every shard remove them in the background, on the same condition.
+/// `__allowdrop end`: lets every shard remove other groups' keys in the background. Fails like `__drop`.
 pub const ALLOW_DROP: u16 = 557;
-/// `__dropped end`: notes that all of them are gone, on the same condition. A shard first completes its removal.
+/// `__dropped end`: records that all unowned keys are removed; a shard first completes its removal. Fails like
+/// `__drop`.
 pub const DROPPED: u16 = 556;
 /// `__weigh slice`: a string from each shard, with the slot (`u16`) and the bytes (`u64`) of each key in a slice.
 pub const WEIGH: u16 = 553;
@@ -93,7 +95,7 @@ fn slice(args: Args<'_>) -> Result<OrderSlice, Error> {
     OrderSlice::of_code(number(args.skip(args.len() - 2))?).ok_or(Error::SYNTAX)
 }
 
-/// The group's slots, if they end where the first argument says.
+/// The group's slots. Fails unless they end at the slot given in argument 1.
 fn expected_slots(context: &Context<'_>, args: Args<'_>) -> Result<SlotRange, Error> {
     let slots = context.latest_catalog().slots();
     match slots.end == number::<u16>(args)? {

@@ -1,4 +1,4 @@
-//! The internal commands by which slots change hands (`catalog/handover.rs`). Numbers in their arguments are decimal.
+//! The internal commands that hand slots over between groups (`catalog/handover.rs`). Numeric arguments are decimal.
 //!
 //! A command does nothing if the catalog has moved on, so a leader may propose it from an outdated view, or twice.
 
@@ -9,23 +9,23 @@ use super::context::Context;
 use super::group_split::{ON_CATALOG, number};
 use super::spec::{Outcome, Spec};
 
-/// `__freeze group epoch` stands for a split entry.
+/// `__freeze group epoch`: the command form of a split entry.
 pub const FREEZE: u16 = 558;
-/// `__await group epoch` stands for a fork entry.
+/// `__await group epoch`: the command form of a fork entry.
 pub const AWAIT: u16 = 559;
-/// `__give group epoch address..` decides a split, and returns 1 if the slots are given, now or earlier.
+/// `__give group epoch address..` commits a split. Returns 1 if the slots were handed over, now or earlier.
 pub const GIVE: u16 = 560;
-/// `__abort group epoch` decides a split, and returns the same.
+/// `__abort group epoch` aborts an undecided split. Returns the same as `__give`.
 pub const ABORT: u16 = 561;
 /// `__own group`: the new group serves its slots.
 pub const OWN: u16 = 562;
-/// `__cede group epoch`: that group has slots which this one still claims.
+/// `__cede group epoch`: gives up slots that this group still claims but the given group owns.
 pub const CEDE: u16 = 563;
 /// `__become group`: a restored cluster becomes that group.
 pub const BECOME: u16 = 564;
 /// `__adopt copy`: takes another group's shared catalog, unless that is older.
 pub const ADOPT: u16 = 565;
-/// `__outrank revision`: raises the shared catalog's revision past that one, and past its own.
+/// `__outrank revision`: raises the shared catalog's revision above both the given and the current one.
 pub const OUTRANK: u16 = 566;
 /// `__recovered generation group..`: a forced recovery starts that generation, while those groups are missing.
 pub const RECOVERED: u16 = 567;
@@ -97,7 +97,7 @@ fn apply(
     Ok(Reply::Ok)
 }
 
-/// Takes a step of the split that the arguments name.
+/// Applies one step of the split that the arguments identify.
 fn step(
     context: &mut Context<'_>,
     args: Args<'_>,

@@ -1,4 +1,4 @@
-//! `HELP` of containers, from the table and from what their subcommands take.
+//! `HELP` for container commands, generated from the command table and the argument syntax.
 
 use std::sync::LazyLock;
 
@@ -8,7 +8,7 @@ use super::spec::Spec;
 use super::syntax::usage;
 use super::table::public;
 
-/// `HELP` of a container: its subcommands, each with what it does. Empty for what is none.
+/// Lists a container's subcommands with their summaries. Empty for any other command.
 pub fn help(container: &str) -> Reply<'static> {
     static LINES: LazyLock<Vec<(&str, Vec<String>)>> = LazyLock::new(|| {
         public()

@@ -1,7 +1,7 @@
-//! `COMMAND`: what the table says, in Redis' shapes.
+//! `COMMAND`: renders the command table in Redis' reply format.
 //!
-//! Pure functions of the arguments. What Redis says besides is left out: in which of its releases a
-//! command changed, and notes on where keys stand.
+//! The replies depend only on the arguments. Unlike Redis, they omit a command's change history and the notes on key
+//! specifications.
 
 use crate::catalog::version;
 use crate::glob;
@@ -15,11 +15,10 @@ use super::syntax::arguments;
 use super::table::public;
 use super::tips::tips;
 
-/// Answers `COMMAND` and its subcommands; `args` begin with `COMMAND` and passed
-/// [`resolve`](super::resolve()).
+/// Handles `COMMAND` and its subcommands. `args` start with `COMMAND` and have passed [`resolve`](super::resolve()).
 ///
 /// # Errors
-/// Redis' texts.
+/// Invalid arguments, with Redis' error messages.
 pub fn command(args: Args<'_>) -> Result<Reply<'static>, Error> {
     command_at(args, version::supported())
 }
@@ -52,7 +51,7 @@ pub(super) fn command_at(args: Args<'_>, version: u16) -> Result<Reply<'static>,
     })
 }
 
-/// Commands that Redis advises against: since when, and what to use.
+/// Commands that Redis deprecates: name, since which version, and replacement.
 #[rustfmt::skip]
 const DEPRECATED: &[(&str, &str, &str)] = &[
     ("getset", "6.2.0", "`SET` with the `!GET` argument"),
@@ -78,7 +77,7 @@ const DEPRECATED: &[(&str, &str, &str)] = &[
     ("slaveof", "5.0.0", "`REPLICAOF`"),
 ];
 
-/// Commands that are the server's own.
+/// Commands with the doc flag `syscmd`.
 const INTERNAL: &[&str] = &[
     "debug",
     "pfdebug",
@@ -91,7 +90,7 @@ fn text(text: &'static str) -> Reply<'static> {
     Reply::bulk(text.as_bytes())
 }
 
-/// A set of status lines.
+/// A set of simple strings.
 fn names(names: impl Iterator<Item = &'static str>) -> Reply<'static> {
     Reply::Set(names.map(Reply::Simple).collect())
 }
@@ -156,7 +155,7 @@ fn set_bits(bits: u32, names: &'static [&'static str]) -> impl Iterator<Item = &
 fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
     let (first_access, rest_access) = Access::of(spec);
     let same_access = first_access == rest_access;
-    // Keys behind a word that may stand anywhere, or made of what the key holds.
+    // For keys after a keyword at any position, or derived from the key's contents.
     let unknown = |flags: Reply<'static>| {
         let unknown = || pairs([("type", text("unknown")), ("spec", Reply::Map(vec![]))]);
         pairs([
@@ -173,7 +172,7 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
             let destination = (!same_access).then(|| unknown(names(rest_access.flags())));
             [key, patterns].into_iter().chain(destination).collect()
         }
-        // Behind the radius and its unit the result may be given a key.
+        // A destination key may follow the radius and its unit.
         Keys::Custom(_) if spec.name.starts_with("georadius") => {
             let from = -spec.arity;
             let stored = ["STORE", "STOREDIST"]
@@ -213,13 +212,13 @@ fn key_specs(spec: &Spec) -> Vec<Reply<'static>> {
     }
 }
 
-/// One key specification: keys from argument `index` on, found as `find` says.
+/// A key specification that starts at argument `index`; `find` is its `find_keys` part.
 fn key_spec(access: Access, index: i32, find: Reply<'static>) -> Reply<'static> {
     let search = pairs([("index", Reply::Int(index as i64))]);
     key_spec_with_search(access, "index", search, find)
 }
 
-/// The same, behind a word that is looked for from argument `from` on.
+/// A key specification that starts after a keyword, which is searched from argument `from` on.
 fn key_spec_after_keyword(
     access: Access,
     word: &'static str,
@@ -231,7 +230,7 @@ fn key_spec_after_keyword(
     key_spec_with_search(access, "keyword", search, find)
 }
 
-/// The same, where the keys begin at a place of this kind.
+/// A key specification with a `begin_search` of the given kind.
 fn key_spec_with_search(
     access: Access,
     kind: &'static str,
@@ -246,7 +245,8 @@ fn key_spec_with_search(
     ])
 }
 
-/// Up to the argument `last`; where it is negative, of only one in `limit`.
+/// A `find_keys` range up to argument `last`. If `last` is negative, a nonzero `limit` keeps only the first 1/`limit`
+/// of the arguments.
 fn range(last: i32, step: i32, limit: i64) -> Reply<'static> {
     let spec = pairs([
         ("lastkey", Reply::Int(last as i64)),
@@ -359,7 +359,7 @@ fn list(args: Args<'_>, version: u16) -> Result<Reply<'static>, Error> {
     ))
 }
 
-/// Keys of the command in `args`, each with what is done to it, as `each` shows them.
+/// The keys of the command in `args` with their access flags, each rendered by `each`.
 fn keys(
     args: Args<'_>,
     version: u16,

@@ -1,4 +1,4 @@
-//! Replies of `COMMAND` as bytes, compared with what Redis 7 sends for the same table entry.
+//! Compares the bytes of `COMMAND` replies with Redis 7's format.
 
 use super::*;
 use crate::command::golden::grammar::request;

@@ -14,24 +14,24 @@ use super::spec::{Group, Spec};
 /// Keys that were absent before a command which may read them.
 pub struct KeyMisses {
     keys: Vec<Text>,
-    /// Look-ups that were in vain until then.
+    /// The database's miss count before the command.
     misses: u64,
 }
 
 impl KeyMisses {
-    /// Those of a command, where misses are asked for.
+    /// Calls [`KeyMisses::before`] if miss events are enabled.
     #[inline]
     pub(super) fn if_enabled(
         spec: &Spec,
         context: &Context<'_>,
         args: Args<'_>,
     ) -> Option<KeyMisses> {
-        // A script looks for nothing itself: the commands that it calls do.
+        // A script looks up no keys itself; the commands that it calls do.
         let is_enabled = context.sink.wants(Event::Missed) && spec.group != Group::Scripting;
         is_enabled.then(|| KeyMisses::before(spec, context, args))
     }
 
-    /// Those of a command that is about to run.
+    /// Collects the absent keys of a command that is about to run.
     pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> KeyMisses {
         let (first, rest) = Access::of(spec);
         let mut keys = Vec::new();
@@ -44,7 +44,7 @@ impl KeyMisses {
                 keys.push(Text::key(args.get(at)));
             }
         });
-        // As in Redis, which counts what `OBJECT` asks for and tells nobody.
+        // As in Redis, a miss of `OBJECT` is counted but not notified.
         if spec.name.starts_with("object|") {
             keys.clear();
         }
@@ -54,7 +54,7 @@ impl KeyMisses {
         }
     }
 
-    /// Those of them that the command has looked for.
+    /// The absent keys that the command actually looked up.
     pub fn missed(mut self, context: &Context<'_>) -> Vec<Text> {
         let more = context.database().lookups().1.saturating_sub(self.misses);
         self.keys.truncate(more as usize);

@@ -1,4 +1,4 @@
-//! Levels as commands name them: `WITH`, `CLIENT CONSISTENCY`, `CLIENT DURABILITY`.
+//! Parses durability and consistency levels for `WITH`, `CLIENT CONSISTENCY` and `CLIENT DURABILITY`.
 
 use crate::config::{Consistency, Durability};
 use crate::resp::{Args, Error};
@@ -12,7 +12,7 @@ use super::spec::{Flags, Group, KeyScope, Keys, Spec};
 use super::transaction::{CATALOG, REFUSED};
 use super::user_change::{DELETE_USERS, REPLACE_USERS, SET_USER};
 
-/// `WITH` is no part of a family: it looks up another command.
+/// `WITH` belongs to no command family, because it resolves another command.
 pub(super) const SPECS: &[Spec] = &[Spec {
     keys: Keys::Custom(keys_of_with),
     complexity: "That of the command.",
@@ -26,7 +26,7 @@ pub(super) const SPECS: &[Spec] = &[Spec {
     )
 }];
 
-/// The levels that a command asks for; `None` leaves the connection's.
+/// The levels that a command requests. `None` keeps the connection's level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Levels {
     pub durability: Option<Durability>,
@@ -40,17 +40,17 @@ pub fn durability_floor(id: u16, minimum: Durability) -> Durability {
         // A power loss must not undo a change of users or settings. And it must not need every voter: while one is
         // down, nobody could lower the minimum or revoke a password.
         CATALOG | SET_USER | DELETE_USERS | REPLACE_USERS => Durability::High,
-        // No client's writes.
+        // Internal commands, not client writes.
         RELEASE..=RECOVERED | CACHE_SCRIPT | REFUSED => Durability::Low,
         _ => minimum,
     }
 }
 
-/// Splits `WITH DURABILITY x | CONSISTENCY y .. command argument ..`: the levels, each at most
-/// once and in any order, and where the command begins.
+/// Parses `WITH DURABILITY x | CONSISTENCY y .. command argument ..`. Each level may appear once, in any order. Returns
+/// the levels and the index of the inner command.
 ///
 /// # Errors
-/// A level that there is not, one that is given twice, no command, or a `WITH` in a `WITH`.
+/// An unknown or repeated level, a missing command, or a nested `WITH`.
 pub fn split_with(args: Args<'_>) -> Result<(Levels, usize), Error> {
     let mut levels = Levels::default();
     let mut at = 1;
@@ -78,10 +78,10 @@ pub fn split_with(args: Args<'_>) -> Result<(Levels, usize), Error> {
     Ok((levels, at))
 }
 
-/// A durability by name.
+/// Parses a durability level.
 ///
 /// # Errors
-/// A name that is none.
+/// An unknown name.
 pub fn read_durability(word: &[u8]) -> Result<Durability, Error> {
     std::str::from_utf8(word)
         .ok()
@@ -94,10 +94,10 @@ pub fn read_durability(word: &[u8]) -> Result<Durability, Error> {
         })
 }
 
-/// The consistency that `args` begin with, and how many arguments it took.
+/// Parses the consistency level at the start of `args`. Also returns the number of arguments consumed.
 ///
 /// # Errors
-/// A name that is none, or `bounded` without milliseconds.
+/// An unknown name, or `bounded` without milliseconds.
 pub fn read_consistency(args: Args<'_>) -> Result<(Consistency, usize), Error> {
     let count = Consistency::word_count(args.at(0).unwrap_or_default());
     args.iter_from(0)

@@ -1,5 +1,4 @@
-//! What `COMMAND` says of each command, held against Redis 7.2, and against Redis 8.8 and Valkey 9.1 for
-//! what came later.
+//! Compares the output of `COMMAND` with Redis 7.2, and with Redis 8.8 and Valkey 9.1 for newer commands.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +7,12 @@ use super::{command, public, resolve};
 use crate::command::golden::grammar::request;
 use crate::resp::{Protocol, Reply, encode};
 
-/// A value as both ways of writing it have it.
+/// A normalized reply, built from a `Reply` or from RESP3 text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ReplyTree {
     Number(i64),
     Text(String),
-    /// Sorted where it holds nothing but texts: flags have no order.
+    /// Sorted if it holds only strings, because flags are unordered.
     List(Vec<ReplyTree>),
     Map(BTreeMap<String, ReplyTree>),
 }
@@ -67,7 +66,7 @@ impl ReplyTree {
         }
     }
 
-    /// The same without the argument of this name, however deep.
+    /// A copy without the argument of this name, at any depth.
     fn without_argument(&self, name: &str) -> ReplyTree {
         let is_match = |item: &ReplyTree| {
             let found = match item {
@@ -92,7 +91,7 @@ impl ReplyTree {
         }
     }
 
-    /// The same without these fields, however deep.
+    /// A copy without these fields, at any depth.
     fn without(&self, names: &[&str]) -> ReplyTree {
         match self {
             ReplyTree::List(items) => {
@@ -134,13 +133,13 @@ fn parse(rest: &mut &str) -> ReplyTree {
     }
 }
 
-/// Arguments that commands have since a later version.
+/// (command, argument) pairs that were added after Redis 7.2.
 const NEWER_ARGUMENTS: &[(&str, &str)] = &[("xreadgroup", "min-idle-time")];
 
 /// The reference servers, oldest first.
 const SERVERS: [&str; 3] = ["redis-7.2", "redis-8", "valkey-9"];
 
-/// What each of [`SERVERS`] answers.
+/// The reply of each of [`SERVERS`].
 fn reference_replies(line: &str) -> Option<Vec<ReplyTree>> {
     let query = |server| {
         let mut redis = Redis::start_pinned(server)?;
@@ -164,7 +163,7 @@ fn by_name(infos: &ReplyTree, found: &mut BTreeMap<String, Vec<ReplyTree>>) {
     }
 }
 
-/// The same of `COMMAND DOCS`.
+/// Commands and subcommands of `COMMAND DOCS` by name.
 fn docs_by_name(docs: &ReplyTree, found: &mut BTreeMap<String, ReplyTree>) {
     for (name, tree) in docs.map() {
         if let Some(subcommands) = tree.map().get("subcommands") {
@@ -180,7 +179,7 @@ fn command_info_matches_redis() {
         return;
     };
     let (mut redis, mut quorate) = (BTreeMap::new(), BTreeMap::new());
-    // The oldest server that has a command counts.
+    // The oldest server that has a command takes precedence.
     for reported in theirs.iter().rev() {
         by_name(&reported.without(&["notes"]), &mut redis);
     }

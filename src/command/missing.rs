@@ -1,8 +1,7 @@
-//! Commands of Redis 8.8 and Valkey 9.1 that quorate does not have, so that the error says this and
-//! does not suggest a typing mistake.
+//! Commands of Redis 8.8 and Valkey 9.1 that quorate lacks, so that their error says "not supported" rather than
+//! "unknown command".
 
-/// Commands, and subcommands of those in the table, as `COMMAND` names them. What becomes part of the
-/// table leaves this list.
+/// Unsupported commands and subcommands, as `COMMAND` names them. Remove a name when you add it to the command table.
 pub(super) const MISSING: &str = "\
     client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
@@ -29,8 +28,8 @@ pub(super) const FEATURES: &[(&str, &str)] = &[
     ("probabilistic types", "bf. cf. cms. tdigest. topk."),
 ];
 
-/// Whether Redis or Valkey has a command of this name, in any case, that quorate lacks: the end of the
-/// error's text if so.
+/// If `name` (case-insensitive) is a Redis or Valkey command that quorate lacks, returns the suffix for its error
+/// message.
 pub(super) fn missing(name: &[u8]) -> Option<String> {
     let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
     if MISSING.split(' ').any(|one| one == name) {

@@ -1,10 +1,11 @@
-//! The commands: the table that says what each one is, and what each does to a keyspace.
+//! The command table, and the handlers that run commands on a keyspace.
 //!
 //! Invariants
 //! - [`Spec`] is the one source of truth: arity, flags, keys, categories, route, documentation.
 //!   Routing, `COMMAND`, ACLs and tests read it; nothing restates it.
-//! - A handler is a synchronous function of (context, arguments): no clock, no randomness but the
-//!   context's, no client, no Raft. The same one runs in apply, in a transaction, in an embedder.
+//! - A handler is a synchronous function of its context and arguments. It has no client and no Raft, and gets time and
+//!   randomness only from the context. The same handler runs for a log entry, a transaction and an embedding
+//!   application.
 //! - A handler whose spec does not say `WRITE` changes nothing.
 //! - Only the runner (`runner.rs`) calls a handler.
 //! - Ids are written to the log: an id is never changed nor used again.
@@ -19,8 +20,7 @@
 //! | `introspect.rs`, `help.rs`, `syntax.rs`, `tips.rs` | `COMMAND` and `HELP`, from the table |
 //! | `permission.rs`, `user_change.rs`, `user_names.rs` | ACL rules, checked against the table |
 //!
-//! Not done here: what acts on connections, cores or the node (`node/`);
-//! those commands have a spec here and no handler.
+//! Commands that act on connections, cores or the node have a spec here but no handler; `node/` runs them.
 
 mod access;
 mod blocking;

@@ -1,13 +1,13 @@
-//! A command as bytes: what the log holds, and what cores hand each other.
+//! The binary encoding of a command, used in the log and between cores.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 4 | length of the whole in bytes, this field included |
+//! | 4 | total length in bytes, including this field |
 //! | 2 | id of the command |
 //! | 2 | slot of its keys, or [`MANY`] |
 //! | 1 | database |
-//! | 1 | flags: 1 memory was full when it was taken; 2, 4, 8 the trailers; 16 its name was typed in upper case |
-//! | 4 | count of arguments, the name left out |
+//! | 1 | flags: 1 memory was full at admission; 2, 4, 8 the trailers; 16 its name was typed in upper case |
+//! | 4 | number of arguments, excluding the name |
 //! | .. | each argument: 4 bytes length, then its bytes |
 //! | .. | each [`Trailer`] that it has, in their order: its bytes, then 4 bytes for their length |
 //!
@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use crate::catalog::version;
 use crate::resp::{Args, OwnedArgs, Span};
 
-/// In place of a slot: keys of several slots, or no key.
+/// The slot value of a command with keys in several slots, or with no key.
 pub const MANY: u16 = u16::MAX;
 
 /// Flags of a command.
@@ -26,11 +26,11 @@ const MEMORY_FULL: u8 = 1;
 const TRAILERS: u8 = Trailer::User as u8 | Trailer::Name as u8 | Trailer::SubscriberCounts as u8;
 const UPPER_CASE: u8 = 16;
 
-/// What may follow the arguments. The values are flags.
+/// Optional fields after the arguments. The discriminants are their flag bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Trailer {
-    /// The user whose rights bind what a script calls, unless that user may do everything.
+    /// The user whose ACL applies to a script's calls. Omitted for an unrestricted user.
     User = 2,
     /// The command's name, if it was typed in mixed case. From cluster version 2 on.
     Name = 4,
@@ -41,18 +41,18 @@ pub enum Trailer {
 /// Bytes before the arguments.
 pub const HEAD_BYTES: usize = 14;
 
-/// What stands before the arguments.
+/// The fixed-size header before the arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Bytes of the whole.
+    /// Total length of the mutation in bytes.
     pub length: usize,
     pub id: u16,
     pub slot: u16,
     pub db: u8,
-    /// Memory was full when the command was taken: what it calls may take no more.
+    /// Memory was full when the command was admitted, so the commands that it calls may not add data.
     pub is_memory_full: bool,
     flags: u8,
-    /// Arguments, the name left out.
+    /// Number of arguments, excluding the name.
     pub count: u32,
 }
 
@@ -75,19 +75,19 @@ pub fn write(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, args: Args<'_>) {
     }
 }
 
-/// Notes that memory was full when the command at the start of `bytes` was taken.
+/// Flags the command at the start of `bytes` as admitted while memory was full.
 pub fn set_memory_full(bytes: &mut [u8]) {
     if let Some(flag) = bytes.get_mut(9) {
         *flag |= MEMORY_FULL;
     }
 }
 
-/// Appends a command whose arguments (the name left out) are at hand as slices.
+/// Appends a command from argument slices that exclude the name.
 pub fn write_slices(out: &mut Vec<u8>, id: u16, slot: u16, db: u8, arguments: &[&[u8]]) {
     write(out, id, slot, db, OwnedArgs::unnamed(arguments).args());
 }
 
-/// The head of the command at the start of `bytes`; `None` when they are none.
+/// Parses the header of the command at the start of `bytes`. `None` if it is truncated or its length is invalid.
 #[inline]
 pub fn head(bytes: &[u8]) -> Option<Head> {
     let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
@@ -105,7 +105,7 @@ pub fn head(bytes: &[u8]) -> Option<Head> {
     })
 }
 
-/// Adds a trailer to the command that was appended to `out` from `start` on. It has no later one yet.
+/// Adds a trailer to the last command in `out`, which is at offset `start`. Trailers must be added in order.
 #[cold]
 pub fn add_trailer(out: &mut Vec<u8>, start: usize, trailer: Trailer, bytes: &[u8]) {
     debug_assert!(out[start + 9] & TRAILERS < trailer as u8);
@@ -141,13 +141,13 @@ pub fn trailer(bytes: &[u8], head: Head, trailer: Trailer) -> Option<&[u8]> {
     }
 }
 
-/// The user whose rights bind what the command at the start of `bytes` calls. `None`: nobody's do.
+/// The user whose ACL applies to the calls of the command at the start of `bytes`. `None` means unrestricted.
 #[inline]
 pub fn user(bytes: &[u8], head: Head) -> Option<&[u8]> {
     trailer(bytes, head, Trailer::User)
 }
 
-/// Records how the name was typed of the command that was appended to `out` from `start` on.
+/// Records the letter case of the name of the last command in `out`, which is at offset `start`.
 #[inline]
 pub fn record_name_case(out: &mut Vec<u8>, start: usize, name: &[u8], cluster_version: u16) {
     if !name.iter().any(u8::is_ascii_lowercase) {
@@ -172,7 +172,7 @@ pub fn typed_name<'a>(name: &'static str, args: Args<'a>) -> Cow<'a, [u8]> {
     }
 }
 
-/// The first argument of the command at the start of `bytes`: its key, for most.
+/// The first argument of the command at the start of `bytes`, which is usually its key.
 #[inline]
 pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
     let length = bytes.get(HEAD_BYTES..HEAD_BYTES + 4)?;
@@ -180,8 +180,8 @@ pub fn first_argument(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(HEAD_BYTES + 4..HEAD_BYTES + 4 + length)
 }
 
-/// The arguments of the command at the start of `bytes`, whose head was read; `spans` is used for
-/// them. Argument 0, the name, is empty. `None` when the bytes contradict themselves.
+/// Parses the arguments of the command at the start of `bytes` into `spans`. Argument 0, the name, is empty. `None` if
+/// the encoding is inconsistent.
 #[inline]
 pub fn args<'a>(bytes: &'a [u8], head: Head, spans: &'a mut Vec<Span>) -> Option<Args<'a>> {
     Span::recycle(spans);
@@ -260,7 +260,7 @@ mod tests {
         }
     }
 
-    /// A node of that version takes a trailer that it does not know for damage.
+    /// A version 1 node treats an unknown trailer as corruption.
     #[test]
     fn version_1_gets_no_new_trailer() {
         let mut bytes = Vec::new();

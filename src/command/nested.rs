@@ -1,9 +1,8 @@
-//! A command inside another one: queued in a transaction, or called by a script. Its keys may lie on
-//! any shard.
+//! Runs a nested command: one queued in a transaction or called by a script. Its keys may be on any shard.
 //!
-//! Where the outer command has every shard's keyspace at hand ([`Context::others`]), the keys that the
-//! inner one names come together for it and go home behind it. One that names keys only while it
-//! runs looks for them itself ([`Context::entry_anywhere`], [`Context::on_shard_of`]).
+//! If the outer command has borrowed every shard's keyspace ([`Context::others`]), the nested command's keys are moved
+//! into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time finds them
+//! itself ([`Context::entry_anywhere`], [`Context::on_shard_of`]).
 
 use crate::catalog::version;
 use crate::keyspace::Lent;
@@ -21,10 +20,10 @@ use super::transaction::each_db_key;
 /// A database, a key, and the key's shard.
 type KeyLocation = (u8, Vec<u8>, usize);
 
-/// Runs a command inside the one that has `context`: the same reply, and the same changes, on any
-/// number of shards. `listener` hears of them, once for each shard that it runs on.
+/// Runs a command nested in the one that owns `context`. The reply and the changes are the same for any number of
+/// shards. `listener` is notified of the changes once for each shard that the command runs on.
 ///
-/// `PUBLISH` answers 0, however many hear it. That of a script does not come here.
+/// `PUBLISH` returns 0 regardless of the number of receivers. A script's `PUBLISH` does not take this path.
 pub fn run_nested(
     context: &mut Context<'_>,
     spec: &'static Spec,
@@ -42,7 +41,7 @@ pub fn run_nested(
         }
         return Reply::Int(0);
     }
-    // One draw for each command, however many shards it runs on.
+    // Consume one random number per command, however many shards it runs on.
     let seed = context.rng.number();
     let mut run = |context: &mut Context<'_>| {
         let mut inner = Context {
@@ -88,7 +87,7 @@ pub fn run_nested(
     }
 }
 
-/// Runs `action` with these keys in the context's own keyspace, and no other keyspace at hand.
+/// Runs `action` with these keys moved into the context's keyspace, and without access to other keyspaces.
 fn with_keys<R>(
     context: &mut Context<'_>,
     locations: &[KeyLocation],
@@ -118,7 +117,7 @@ fn with_keys<R>(
     result
 }
 
-/// Makes one reply of the shards' replies. An error of any shard is the reply.
+/// Merges the shards' replies into one. If any shard failed, returns its error.
 pub fn combined(
     combine: Combine,
     mut replies: Vec<Reply<'static>>,
@@ -170,7 +169,7 @@ pub fn combined(
     }
 }
 
-/// One of the shards' candidates, each with the number of keys that it stands for.
+/// Picks one of the shards' candidates at random, weighted by each shard's key count.
 fn pick_weighted(replies: Vec<Reply<'static>>, rng: &mut Rng) -> Reply<'static> {
     let mut candidates = Vec::with_capacity(replies.len());
     let mut total = 0;

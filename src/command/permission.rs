@@ -1,8 +1,7 @@
-//! Whether a user may do what is asked: the one place that decides it, for clients, for transactions, and
-//! for what scripts call.
+//! The ACL check of a request, shared by clients, transactions and scripts.
 //!
-//! A user who may do everything is not looked at here: see [`User::is_unrestricted`]. For any other, what a
-//! command does to its keys and channels is looked up by its id.
+//! Callers skip it for unrestricted users ([`User::is_unrestricted`]). A command's key and channel requirements are
+//! looked up by its id.
 
 use std::sync::LazyLock;
 
@@ -13,33 +12,33 @@ use super::access::Access;
 use super::spec::{Flags, KeyScope, Spec};
 use super::table::SENDABLE;
 
-/// Why a user may not do something. Where he has several selectors, the greatest of their reasons counts.
+/// An ACL denial. If the user has several selectors, the greatest of their denials is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denied {
     pub reason: Reason,
-    /// The argument that says it: a key, a channel, or 0 for the command.
+    /// Index of the offending key or channel argument, or 0 for the command.
     pub at: usize,
 }
 
-/// What is denied, in the order of Redis.
+/// The kind of denial, in Redis' order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     Command,
     Key,
     Channel,
-    /// Keys that `SORT` reads and does not name: those behind `BY`, or `GET`.
+    /// Keys that `SORT` reads through a `BY` or `GET` pattern.
     SortBy,
     SortGet,
 }
 
-/// What a command touches.
+/// The key and channel permissions that a command requires.
 #[derive(Debug, Clone, Copy)]
 struct Requirements {
-    /// What it does to its first key, and to the others.
+    /// The permission for the first key; `rest` is for the others.
     first: Permission,
     rest: Permission,
     keys: bool,
-    /// Its options say what it does.
+    /// The permissions depend on the request's options.
     varies: bool,
     channels: Channels,
 }
@@ -50,7 +49,7 @@ enum Channels {
     /// The first argument.
     One,
     All,
-    /// All, each a pattern.
+    /// All arguments, as patterns.
     Patterns,
 }
 
@@ -62,7 +61,7 @@ const NO_REQUIREMENTS: Requirements = Requirements {
     channels: Channels::None,
 };
 
-/// By the commands' ids.
+/// Indexed by command id.
 static REQUIREMENTS: LazyLock<Box<[Requirements]>> = LazyLock::new(|| {
     let mut required = vec![NO_REQUIREMENTS; IDS_MAX];
     let all = SENDABLE.iter().copied();
@@ -83,17 +82,17 @@ fn requirements_of(spec: &Spec) -> Requirements {
     Requirements {
         first: first.permission(),
         rest: rest.permission(),
-        // The command behind a WITH is looked at by itself.
+        // The command inside a `WITH` is checked separately.
         keys: spec.has_keys() && first.is_key() && spec.name != "with",
         varies: first.varies(),
         channels,
     }
 }
 
-/// Whether a user may carry out this request. O(keys x patterns) where he may not touch every key.
+/// Checks whether `user` may run this request. O(keys x patterns) unless the user has access to all keys.
 ///
 /// # Errors
-/// What he may not.
+/// The reason for the denial.
 #[inline]
 pub fn permits(user: &User, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
     let required = REQUIREMENTS[usize::from(spec.id) % IDS_MAX];
@@ -197,7 +196,7 @@ fn check_channels(selector: &Selector, channels: Channels, args: Args<'_>) -> Re
 }
 
 impl Reason {
-    /// As `ACL LOG` calls it.
+    /// The reason as `ACL LOG` shows it.
     pub fn name(self) -> &'static str {
         match self {
             Reason::Command => "command",
@@ -208,7 +207,7 @@ impl Reason {
 }
 
 impl Denied {
-    /// What was denied: the command's name, the key, the channel.
+    /// The denied command name, key or channel.
     pub fn object<'a>(&self, spec: &'static Spec, args: Args<'a>) -> &'a [u8] {
         match self.reason {
             Reason::Command => spec.name.as_bytes(),
@@ -216,7 +215,7 @@ impl Denied {
         }
     }
 
-    /// What the client of `user` is told.
+    /// The error reply for a client.
     pub fn error(&self, user: &User, spec: &Spec) -> Error {
         let code = match self.reason {
             Reason::SortBy | Reason::SortGet => "ERR",
@@ -225,7 +224,7 @@ impl Denied {
         Error::new(format!("{code} {}", self.text(user, spec)))
     }
 
-    /// What a script of `user` is told.
+    /// The error raised in a script.
     pub fn error_in_script(&self, user: &User, spec: &Spec) -> Error {
         let text = self.text(user, spec);
         Error::new(format!("ERR ACL failure in script: {text}"))
@@ -249,7 +248,7 @@ impl Denied {
         }
     }
 
-    /// The same with what it is about, for `ACL DRYRUN`.
+    /// The message including the denied key or channel, for `ACL DRYRUN`.
     pub fn detail(&self, user: &User, spec: &'static Spec, args: Args<'_>) -> String {
         let kind = match self.reason {
             Reason::Key => "key",
@@ -261,7 +260,7 @@ impl Denied {
         format!("User {user} has no permissions to access the '{object}' {kind}")
     }
 
-    /// What stands in the place of a queued command that is not allowed any more when `EXEC` comes.
+    /// The reply for a queued command whose permission was revoked before `EXEC`.
     pub fn error_in_exec(&self) -> Error {
         let reason = match self.reason {
             Reason::Command => "no permission to execute the command or subcommand",

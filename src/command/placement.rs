@@ -12,7 +12,7 @@ use super::transaction::{CATALOG, EXEC, each_watched, queued_command};
 
 pub const CROSS_SLOT: Error = Error::fixed("CROSSSLOT Keys in request don't hash to the same slot");
 
-/// The placement of a command that the shards run. It follows from the command alone.
+/// The placement of a command that the shards run. It depends only on the request.
 #[inline]
 pub fn placement(spec: &Spec, args: Args<'_>) -> Placement {
     match args.at(1) {
@@ -35,7 +35,7 @@ fn placement_of_many(spec: &Spec, args: Args<'_>) -> Placement {
                     all = all.and(Placement::Slot(slot_of(args.get(at))));
                 }
             });
-            // A script is held to its slot while it runs.
+            // A script is confined to its slot while it runs.
             match scope == KeyScope::All && spec.group != Group::Scripting {
                 true => Placement::CrossSlot,
                 false => all,

@@ -31,10 +31,10 @@ use super::families::stream::propagation as streams;
 use super::families::stream::propagation::{IdsByKey, TrimEffects};
 use super::spec::{Combine, Group, Route, Spec};
 
-/// Takes a command for a database.
+/// Receives a propagated command and its database.
 type Emit<'p> = dyn FnMut(u8, &[&[u8]]) + 'p;
 
-/// Commands that do the same on a Redis with the same data, and read no key that they do not change. Sorted.
+/// Commands that have the same effect on a Redis with the same data, and read no key that they do not change. Sorted.
 const VERBATIM: &[&str] = &[
     "append",
     "bitfield",
@@ -77,7 +77,7 @@ const VERBATIM: &[&str] = &[
     "zremrangebyscore",
 ];
 
-/// How a command is told: see the table above.
+/// How a command is propagated; see the table in the module docs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strategy {
     Verbatim,
@@ -88,10 +88,10 @@ enum Strategy {
     StreamDelivery,
     StreamDelete,
     StreamNack,
-    /// It changes nothing that Redis 7.0 has.
+    /// The command changes only state that Redis 7.0 does not have.
     Lossless,
     Global,
-    /// Of `__expire`: which fields of hashes were due.
+    /// `__expire`: deletes the hash fields that expired.
     ExpiredFields,
     KeyState,
 }
@@ -125,20 +125,20 @@ impl Strategy {
 pub(super) struct Propagation {
     strategy: Strategy,
     has_failed: bool,
-    /// The texts that it answered.
+    /// The strings in the command's reply.
     reply_strings: Vec<Vec<u8>>,
-    /// The entries that it gave to a consumer.
+    /// The stream entries that the command delivered to a consumer.
     delivered: IdsByKey,
     trimming: TrimEffects,
-    /// Keys of hashes, each with the fields that were due.
+    /// Hash keys, each with its expired fields.
     due: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
 }
 
 impl Propagation {
-    /// For a command that is about to run.
+    /// Captures the state needed from before the command runs.
     pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Propagation {
         let strategy = match spec.name {
-            // Which members lie between two others is defined where all have one score, and not else.
+            // A lexical range is only defined if all members have the same score.
             "zremrangebylex" if has_mixed_scores(context, args.get(1)) => Strategy::KeyState,
             _ => Strategy::of(spec),
         };
@@ -163,7 +163,7 @@ impl Propagation {
         }
     }
 
-    /// Takes what the command answers.
+    /// Records the parts of the reply that propagation needs.
     pub fn record_reply(&mut self, spec: &Spec, reply: &Reply<'_>) {
         self.has_failed = matches!(reply, Reply::Error(_));
         match self.strategy {
@@ -175,7 +175,7 @@ impl Propagation {
         }
     }
 
-    /// Writes down what replicas are to be told, once the command has run.
+    /// Appends the commands for replicas to the sink, after the command has run.
     pub fn write(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         let mut propagated = std::mem::take(&mut context.sink.propagated);
         let version = context.version;
@@ -263,7 +263,7 @@ impl Propagation {
         }
     }
 
-    /// Tells of elements that were taken out, by what was answered: first the key, where there were several.
+    /// Propagates a pop from its reply. The reply of a multi-key pop starts with the key.
     fn emit_popped(&self, spec: &Spec, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
         match spec.name {
             "blmove" => {
@@ -282,7 +282,7 @@ impl Propagation {
         if spec.group != Group::List {
             return emit(&words(&[b"ZREM", key], elements));
         }
-        // `LMPOP numkeys key .. LEFT`, with the timeout in front for the one that waits.
+        // `LMPOP numkeys key .. LEFT`; `BLMPOP` has the timeout first.
         let keys_at = if spec.name == "blmpop" { 3 } else { 2 };
         let keys = args.at(keys_at - 1).and_then(parse_int).unwrap_or(0);
         let is_left = match spec.name {
@@ -295,9 +295,9 @@ impl Propagation {
     }
 }
 
-/// Whether this is the place to tell of a command that every shard runs: one of them does.
+/// Whether this shard propagates a command that every shard runs. Exactly one does.
 fn is_propagating_shard(spec: &Spec, context: &Context<'_>) -> bool {
-    // Inside another command, what is about the catalog alone runs once, wherever that is.
+    // A nested catalog command runs only once, on any shard.
     let runs_once = spec.route == Route::WriteAll(Combine::Catalog) && !context.others.is_empty();
     context.shard == 0 || runs_once
 }
@@ -310,7 +310,8 @@ fn has_mixed_scores(context: &Context<'_>, key: &[u8]) -> bool {
     set.is_some_and(|set| score(set, 0) != score(set, set.len().saturating_sub(1)))
 }
 
-/// A payload of functions under the lowest version that has any: a Redis refuses what is later than itself.
+/// Reseals a function payload with the lowest RDB version that has functions, because Redis rejects versions newer than
+/// its own.
 fn for_any_version(payload: &[u8]) -> Vec<u8> {
     let mut content = unseal(payload).map_or(Vec::new(), |(content, _)| content.to_vec());
     seal(&mut content, FUNCTIONS_VERSION);
@@ -329,7 +330,7 @@ fn words<'w, W: AsRef<[u8]>>(first: &[&'w [u8]], rest: &'w [W]) -> Vec<&'w [u8]>
     first.iter().copied().chain(rest).collect()
 }
 
-/// Appends the texts of a reply, in order; scores are none.
+/// Appends the bulk strings of a reply in order, skipping scores.
 fn collect_strings(reply: &Reply<'_>, found: &mut Vec<Vec<u8>>) {
     match reply {
         Reply::Bulk(text) => found.push(text.to_vec()),
@@ -341,7 +342,7 @@ fn collect_strings(reply: &Reply<'_>, found: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Tells of each key as it is now.
+/// Propagates the current state of each changed key.
 fn emit_keys(context: &Context<'_>, changes: &[Change], emit: &mut Emit<'_>) {
     let is_ttl_change =
         |change: &Change| matches!(change.event, Event::ExpirySet | Event::ExpiryRemoved);
@@ -396,7 +397,7 @@ fn emit_field_expiries<'f>(
     }
 }
 
-/// Tells of the fields of a hash that a command names.
+/// Propagates the current state of the hash fields that a command names.
 fn emit_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
     let key = args.get(1);
     let hash = context.raw_entry(context.db as u8, key);
@@ -411,7 +412,7 @@ fn emit_fields(spec: &Spec, context: &Context<'_>, args: Args<'_>, emit: &mut dy
             None => hdel.push(field),
         }
     }
-    // In this order: a hash that is empty for a moment would lose its expiry.
+    // `HSET` before `HDEL`: a hash that is briefly empty would lose its expiry.
     for words in [hset, hdel] {
         if words.len() > 2 {
             emit(&words);
@@ -436,7 +437,7 @@ fn fields_of<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
     args.iter_from(first).step_by(step).take(count).collect()
 }
 
-/// The fields of hashes that are due, of the keys that a command names.
+/// The expired fields of the hashes that a command names.
 fn due_fields(context: &Context<'_>, args: Args<'_>) -> Vec<(Vec<u8>, Vec<Vec<u8>>)> {
     let hashes = args.iter_from(1).filter_map(|key| {
         let hash = context.peek_entry(key)?.read::<Hash>()?;
@@ -468,7 +469,7 @@ mod tests {
                 .and_then(|one| one.parse().ok());
             assert!(major.is_some_and(|major: u32| major < 8), "{name}");
         }
-        // An application's own commands are told as what they do.
+        // Internal and custom commands are propagated by their effects.
         let internal = table().iter().filter(|spec| spec.name.starts_with("__"));
         assert!(internal.clone().count() > 3);
         assert!(

@@ -1,9 +1,8 @@
-//! `rename-command`: other names for commands, or none. Given before the first look-up, so that
-//! looking up costs what it always does.
+//! `rename-command`: renames or disables commands. It is applied before the first lookup, so lookups cost nothing
+//! extra.
 //!
-//! As in Redis, only what a client has to say changes: `COMMAND` and errors go on to tell a command
-//! by the name it was born with, subcommands follow their container, and a command without a name is
-//! as if it did not exist. The log holds ids, which no name touches.
+//! As in Redis, only the name that clients send changes: `COMMAND` and errors keep the original name, subcommands move
+//! with their container, and a disabled command appears not to exist. The log stores ids, so it is unaffected.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard};
@@ -14,12 +13,12 @@ use super::missing::missing;
 use super::spec::Spec;
 use super::table::SENDABLE;
 
-/// The names that clients say, in lower case.
+/// Commands by the lower-case name that clients send.
 pub(super) type Names = HashMap<String, &'static Spec>;
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(|| Mutex::new(original_names()));
 
-/// Every command that a client can send, by its own name.
+/// Every command that a client can send, by its original name.
 fn original_names() -> Names {
     SENDABLE
         .iter()
@@ -27,17 +26,17 @@ fn original_names() -> Names {
         .collect()
 }
 
-/// The present names.
+/// The current names.
 pub(super) fn names() -> MutexGuard<'static, Names> {
-    // A panic while it was locked left it whole.
+    // Poisoning is ignored: a panic under the lock leaves the map consistent.
     NAMES.lock()
 }
 
-/// Gives the command `old` the name `new`, or none where that is empty; both in any case. For this
-/// process, before the first command is looked up.
+/// Renames the command `old` to `new`, or disables it if `new` is empty. Both are case-insensitive. Applies to the
+/// whole process, and must be called before the first lookup.
 ///
 /// # Errors
-/// Redis' texts; nothing is changed then.
+/// An unknown command, a subcommand, or a name in use. Nothing is changed then.
 pub fn rename(old: &str, new: &str) -> Result<(), String> {
     rename_in(&mut names(), old, new)
 }

@@ -24,16 +24,16 @@ use super::mutation;
 use super::spec::{Category, Flags, Group, Keys, Outcome, Route, Spec};
 use super::transaction::{EXEC, REFUSED, queued_command};
 
-/// Id of a step of a following.
+/// Id of `__follow`, which applies one batch from the source.
 pub const SOURCE_BATCH: u16 = 794;
 
 const REPLICAOF: u16 = 790;
 const SLAVEOF: u16 = 791;
 
-/// How long somebody may take to say again that all keys may go, in ms.
+/// How long a repeated `REPLICAOF` counts as confirmation that all keys may be replaced.
 const CONFIRM_WINDOW_MS: u64 = 60_000;
 
-/// What a batch is refused with that another leader's has overtaken.
+/// The error code for a batch that another leader's batch has superseded.
 pub const OVERTAKEN: &str = "OVERTAKEN";
 
 const REPLICAOF_FLAGS: Flags = Flags::ADMIN
@@ -88,7 +88,7 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
-/// What is answered by the core of the connection.
+/// The spec of a replication command that the connection's core handles.
 const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     session(
         id,
@@ -100,18 +100,18 @@ const fn session_spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> 
     )
 }
 
-/// Whether a command runs here, with every key at hand.
+/// Whether this module runs the command, with access to all keyspaces.
 pub fn is_replicaof_command(spec: &Spec) -> bool {
     matches!(spec.id, SOURCE_BATCH | REPLICAOF | SLAVEOF)
 }
 
-/// Whether a command may be written while the cluster follows another server. What the log removes by itself
-/// is none: nobody proposes it then.
+/// Whether a write may be logged while the cluster replicates from a source. Expiry and eviction need no exception:
+/// they are not proposed then.
 pub fn may_write(spec: &Spec) -> bool {
     is_replicaof_command(spec) || spec.name.starts_with("__") && spec.id != EXEC
 }
 
-/// Whether a client's logged command is refused as a whole while the cluster follows another server.
+/// Whether a client's logged command is rejected outright while the cluster replicates from a source.
 pub fn is_refused_by_replica(spec: &Spec, command: &[u8], cluster_version: u16) -> bool {
     if spec.id != EXEC || cluster_version < version::SECOND {
         return spec.flags.has(Flags::WRITE) && !may_write(spec);
@@ -127,7 +127,7 @@ pub fn is_refused_by_replica(spec: &Spec, command: &[u8], cluster_version: u16) 
     })
 }
 
-/// The reply to such a command.
+/// The reply to a command that [`is_refused_by_replica`] rejects.
 pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
     match spec.id == EXEC && cluster_version >= version::SECOND {
         true => Error::new(format!(
@@ -138,7 +138,7 @@ pub fn replica_refusal(spec: &Spec, cluster_version: u16) -> Error {
     }
 }
 
-/// The command that represents dropped writes in a step.
+/// The command that represents dropped writes in a batch.
 pub fn dropped_writes(reason: &str, count: u64) -> Vec<u8> {
     let (mut command, count) = (Vec::new(), count.to_string());
     let arguments = [reason.as_bytes(), count.as_bytes()];
@@ -146,10 +146,10 @@ pub fn dropped_writes(reason: &str, count: u64) -> Vec<u8> {
     command
 }
 
-/// What a client is told whose write is refused.
+/// The reply to a client's write while the cluster replicates from a source.
 pub const READ_ONLY: Error = Error::fixed("READONLY You can't write against a read only replica.");
 
-/// Runs one of these commands. `run` runs one inside it.
+/// Runs `REPLICAOF`, `SLAVEOF` or `__follow`. `run` executes the nested commands.
 pub(super) fn run(
     spec: &Spec,
     context: &mut Context<'_>,
@@ -199,13 +199,13 @@ fn replica_of(context: &mut Context<'_>, args: Args<'_>) -> Outcome<'static> {
              command within a minute to confirm"
         )));
     }
-    // Positions of the log are unlike each other.
+    // The log position is unique, so it serves as the session number.
     context.change_catalog(Change::set_source(host, port, context.version))?;
     Ok(Reply::Ok)
 }
 
-/// Answers how many commands failed, and the first such error. From cluster version 2 on also the catalog's row of
-/// dropped writes, if there is one.
+/// Applies a batch from the source. Returns the number of failed commands and the first error; from cluster version 2
+/// on also the catalog's row of dropped writes, if any.
 fn apply_batch(
     context: &mut Context<'_>,
     args: Args<'_>,
@@ -253,7 +253,7 @@ fn apply_batch(
             count(&format!("database {db} is eventual here"), 1);
             continue;
         }
-        // Consumers of streams have their own times.
+        // Stream commands need the real time for consumer timestamps.
         let has_times = spec.group == Group::Stream;
         context.now_ms = if has_times { now_ms } else { 0 };
         if let Reply::Error(error) = run(context, spec, db, args) {

@@ -1,4 +1,4 @@
-//! A request to its command: the name, the subcommand, the number of arguments.
+//! Resolves a request to its command or subcommand, and checks the arity.
 
 use crate::resp::{Args, Error};
 
@@ -7,14 +7,14 @@ use super::secret;
 use super::spec::Spec;
 use super::table::{by_name, table};
 
-/// Bytes of a name, and of the arguments, that an error repeats, as Redis.
+/// The most bytes of the name, and of the arguments, that an error quotes, as in Redis.
 const ECHO_BYTES: usize = 128;
 
-/// The command that a request names, its subcommand where it is a container.
+/// The command that a request names, or its subcommand if it is a container.
 ///
 /// # Errors
-/// Redis' texts for an unknown command or subcommand, and for a wrong number of arguments; one of our
-/// own for what Redis knows and quorate does not.
+/// An unknown command or subcommand, or wrong arity, with Redis' messages. A Redis command that quorate lacks gets its
+/// own message.
 #[inline]
 pub fn resolve(args: Args<'_>) -> Result<&'static Spec, Error> {
     let spec = by_name(args.at(0).unwrap_or_default()).ok_or_else(|| unknown(args))?;
@@ -55,7 +55,7 @@ fn find_subcommand(container: &'static Spec, word: &[u8]) -> Option<&'static Spe
         .find(|spec| short_name(spec).as_bytes().eq_ignore_ascii_case(word))
 }
 
-/// The command of a name as `COMMAND INFO` takes it: `get`, `config|get`, in any case.
+/// Looks up a name in the form of `COMMAND INFO`, such as `get` or `config|get`, ignoring case.
 pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
         None => by_name(name),
@@ -63,7 +63,7 @@ pub fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The command of a request that the node makes itself, whatever `rename-command` says. O(commands).
+/// Resolves a request that the node makes itself, ignoring `rename-command`. O(commands).
 pub fn by_original_name(args: Args<'_>) -> Option<&'static Spec> {
     let spec = *table().iter().find(|spec| args.is(0, spec.name))?;
     match spec.subcommands.is_empty() {
@@ -77,7 +77,7 @@ fn short_name(spec: &Spec) -> &'static str {
     spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub)
 }
 
-/// What is said of a name that Redis has and quorate does not.
+/// The error for a Redis command that quorate lacks.
 fn unsupported(name: &[u8]) -> Option<Error> {
     let name = echo(name, ECHO_BYTES).to_ascii_lowercase();
     let (reason, name) = (missing(name.as_bytes())?, name.replace('|', " "));
@@ -104,7 +104,7 @@ fn unknown(args: Args<'_>) -> Error {
     Error::new(text)
 }
 
-/// What a client sent, for an error: cut, and readable.
+/// Truncates client input and converts it to UTF-8, for an error message.
 fn echo(bytes: &[u8], bytes_max: usize) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(bytes_max)]).into_owned()
 }

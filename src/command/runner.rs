@@ -1,7 +1,7 @@
 //! The runner: the one place that calls a command's handler.
 //!
-//! Reads, applied entries, the commands of a transaction and of a script, and what a command does on
-//! each of several shards all go through it. Behind a command it tells the listener what changed.
+//! Reads, applied entries, commands in transactions and scripts, and each shard's part of a multi-shard command all
+//! pass through it. After each command it reports the changes to the listener.
 
 use crate::acl::User;
 use crate::keyspace::{Change, Events};
@@ -19,19 +19,18 @@ use super::spec::{Flags, Group, Outcome, Spec};
 use super::transaction::{EXEC, run_transaction};
 use super::{eval, replicaof};
 
-/// Where a change was made: its place in the log ([`Context::version`]), and the shard whose keyspace it is in.
+/// Where a change was made: its log position ([`Context::version`]) and its shard.
 pub type ChangeOrigin = (u64, usize);
 
-/// Who hears what commands do: nothing, unless it asks.
+/// Observes the effects of commands. By default it ignores everything.
 pub trait Listener {
-    /// The events that it wants to hear of. Asked before each command, so it is to be cheap. What may be
-    /// asked for, and what it means, stands in `keyspace/change_sink.rs`.
+    /// The events to record; see `keyspace/change_sink.rs`. Called before each command, so it must be cheap.
     #[inline]
     fn wanted_events(&self) -> Events {
         Events::NONE
     }
 
-    /// Carries out a `PUBLISH` or `SPUBLISH` that stands inside another command.
+    /// Executes a `PUBLISH` or `SPUBLISH` nested in another command.
     fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
         let _ = (spec, args, fanout);
     }
@@ -44,33 +43,33 @@ pub trait Listener {
     /// A script has touched a key outside the slot of its declared keys.
     fn crosses_slots(&mut self) {}
 
-    /// Takes what a command changed, in order. Called only where there is something.
+    /// Receives a command's changes, in order. Not called if there are none.
     fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
         let _ = (at, spec, args, changes);
     }
 
-    /// Begins to time a command that runs inside another one: Redis counts each by itself.
+    /// Starts timing a nested command, since Redis counts each one separately.
     fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
         let _ = (spec, args);
         Timing::NONE
     }
 
-    /// A command that runs inside another one has answered.
+    /// Called when a nested command has returned its reply.
     fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
         let _ = (spec, args, timing, reply);
     }
 
-    /// A script has called what its user may not do.
+    /// Called when the ACL denies a script's call.
     fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
         let _ = (user, denied, spec, args);
     }
 }
 
-/// Nobody listens.
+/// The no-op listener.
 impl Listener for () {}
 
-/// Runs a command and lets `on_reply` see its reply, which may borrow from the keyspace; then tells
-/// `listener` what changed.
+/// Runs a command and passes its reply, which may borrow from the keyspace, to `on_reply`. Then reports the changes to
+/// `listener`.
 #[inline]
 pub fn run<L: Listener>(
     spec: &Spec,
@@ -94,7 +93,7 @@ pub fn run<L: Listener>(
     report_changes(spec, context, args, listener);
 }
 
-/// As [`run`], for a reply that is wanted later.
+/// Like [`run`], but returns an owned reply.
 pub fn run_owned<L: Listener>(
     spec: &Spec,
     context: &mut Context<'_>,
@@ -128,7 +127,7 @@ pub fn run_queued<L: Listener>(
     NestedRunner(listener).run(context, spec, db, args)
 }
 
-/// Runs a command that changes nothing, so that there is nothing to tell.
+/// Runs a read-only command, which needs no listener.
 #[inline]
 pub fn run_read<'k>(spec: &Spec, context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     call(spec, context, args, &mut ())
@@ -150,7 +149,7 @@ fn call<'k, L: Listener>(
     }
 }
 
-/// Notes that a read touches its keys, for an eviction policy. Writes note it by themselves.
+/// Records a read's key accesses for the eviction policy. Writes record their own.
 #[cold]
 fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     if !spec.flags.has(Flags::READONLY) || NO_TOUCH.contains(&spec.name) {
@@ -167,7 +166,7 @@ fn record_reads(spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
     }
 }
 
-/// Reads that say something of a key and do not use it, as in Redis.
+/// Metadata reads that do not count as an access, as in Redis.
 const NO_TOUCH: [&str; 12] = [
     "exists",
     "expiretime",
@@ -196,8 +195,8 @@ fn report_changes<L: Listener>(
     }
 }
 
-/// Runs a command that has no handler since it runs others: a transaction, a script. The runner hears of
-/// each of them by itself.
+/// Runs a command that has no handler because it runs other commands, such as a transaction or a script. Each nested
+/// command passes through the runner separately.
 #[inline(never)]
 fn run_outer<L: Listener>(
     spec: &Spec,
@@ -220,7 +219,7 @@ fn run_outer<L: Listener>(
     }
 }
 
-/// Runs commands inside another one, whose listener hears of them.
+/// Runs nested commands with the outer command's listener.
 struct NestedRunner<'l, L>(&'l mut L);
 
 impl<L: Listener> RunNested for NestedRunner<'_, L> {

@@ -25,9 +25,9 @@ use super::subscriber_counts::{CountKind, SubscriberCounts};
 use super::table::by_name;
 use super::transaction::each_db_key;
 
-/// What a script has at hand besides its context.
+/// A script's access to the command runner.
 pub(super) trait RunNested {
-    /// Runs a command inside the one that has the context.
+    /// Runs a command nested in the one that owns `context`.
     fn run(
         &mut self,
         context: &mut Context<'_>,
@@ -36,27 +36,27 @@ pub(super) trait RunNested {
         args: Args<'_>,
     ) -> Reply<'static>;
 
-    /// Tells what the outer command has changed by itself.
+    /// Reports the changes that the outer command made directly.
     fn changed(&mut self, context: &mut Context<'_>, spec: &Spec, args: Args<'_>);
 
-    /// Who hears what the script does.
+    /// The listener for the script's effects.
     fn listener(&mut self) -> &mut dyn Listener;
 }
 
 /// Which keys a script may touch.
 pub(super) enum AllowedKeys<'a> {
-    /// Any. These are the declared ones.
+    /// Any key. Holds the declared ones.
     All(&'a [&'a [u8]]),
-    /// Those of these slots, and no command on more.
+    /// Keys in these slots. Commands that may reach beyond them are rejected.
     Slots(Vec<u16>),
-    /// These, in this database.
+    /// Only these keys, in this database.
     Named(u8, &'a [&'a [u8]]),
 }
 
 impl<'a> AllowedKeys<'a> {
-    /// What the catalog says of a script that names `keys`, and what is at hand for it.
+    /// The policy for a script that declares `keys`, given the catalog's setting and the borrowed keyspaces.
     pub fn of(catalog: &Catalog, context: &Context<'_>, keys: &'a [&'a [u8]]) -> AllowedKeys<'a> {
-        // A confined script has no other shard at hand. Its proof says that it needs none.
+        // A confined script has borrowed no other shard, because it was proven not to need one.
         let is_confined = context.others.is_empty() && context.shards > 1;
         if catalog.is_eventual(context.db) {
             return AllowedKeys::Named(context.db as u8, keys);
@@ -78,7 +78,7 @@ impl<'a> AllowedKeys<'a> {
         }
     }
 
-    /// Whether a command may run that touches keys besides those it names.
+    /// Whether a command with this key scope may run.
     fn allows_scope(&self, scope: KeyScope) -> bool {
         match self {
             AllowedKeys::All(_) => true,
@@ -94,16 +94,16 @@ pub(super) struct ScriptCalls<'s, 'c> {
     runner: &'s mut dyn RunNested,
     allowed: AllowedKeys<'s>,
     no_writes: bool,
-    /// It may call what takes memory though that is full.
+    /// The script may call `DENYOOM` commands, even if memory is full.
     may_grow: bool,
-    /// The database that the script has selected; its connection's stays.
+    /// The database that the script has selected. The connection's selection is unaffected.
     db: u8,
     /// See [`Server::work`].
     work: u64,
     growth: Growth,
-    /// Of the `EVAL` or `FCALL`.
+    /// The arguments of the `EVAL` or `FCALL`.
     args: Args<'s>,
-    /// Read on first use.
+    /// Parsed on first use.
     subscriber_counts: Option<SubscriberCounts<'s>>,
     /// See [`ScriptCalls::report_cross_slot`].
     watches_slots: bool,
@@ -133,7 +133,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Applies the limit on a script's data, which an application's commands do not have.
+    /// Enables the limit on the data that a script adds. Custom commands have no such limit.
     pub fn limit_data(&mut self, catalog: &Catalog) {
         self.growth = Growth::new(catalog.script_data_bytes_max());
     }
@@ -171,7 +171,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         if !self.may_grow && spec.flags.has(Flags::DENYOOM) {
             return Err(Error::OUT_OF_MEMORY);
         }
-        // One that has begun to write is not stopped halfway.
+        // Once a script has written, full memory does not stop it halfway.
         self.may_grow |= spec.flags.has(Flags::WRITE);
         match self.allowed {
             AllowedKeys::All(declared) => self.report_cross_slot(declared, spec, args),
@@ -215,10 +215,10 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         }
     }
 
-    /// Runs `action` where a key lies that the outer command, `spec`, looks at or changes by itself.
+    /// Runs `action` on the shard of a key that the outer command, `spec`, reads or writes directly.
     ///
     /// # Errors
-    /// It may not touch the key, or not change it.
+    /// The command may not access the key, or may not write it.
     pub fn at_key<R>(
         &mut self,
         (spec, args): (&Spec, Args<'_>),
@@ -226,7 +226,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         writes: bool,
         action: impl FnOnce(&mut Context<'_>) -> R,
     ) -> Result<R, Error> {
-        // Who changes a state sees it.
+        // A write exposes the current value, so it needs read permission too.
         let may_touch = |user: &User| {
             let mut selectors = user.selectors().iter();
             selectors.any(|one| {
@@ -254,7 +254,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             self.runner.listener().crosses_slots();
         }
         let db = usize::from(self.db);
-        // Whatever the application does, every keyspace is in its place again behind it.
+        // Restore the keyspaces and the selected database even if the application panics.
         let result = self.context.on_shard_of(key, |context| {
             let selected = std::mem::replace(&mut context.db, db);
             let result = catch_unwind(AssertUnwindSafe(|| action(context)));
@@ -266,7 +266,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     }
 
     /// # Errors
-    /// Nothing may be written here.
+    /// The script is read-only, or the cluster replicates from a source.
     fn may_write(&self) -> Result<(), Error> {
         if self.no_writes {
             return Err(NO_WRITES);
@@ -296,7 +296,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
     }
 
     /// # Errors
-    /// Where a command would touch a key that the script may not.
+    /// The command would touch a key that the script may not access.
     fn check_keys(&self, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
         let mut undeclared = None;
         let catalog = self.context.latest_catalog();
@@ -335,7 +335,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         Ok(reply)
     }
 
-    /// The sum of these tallies for a channel, by the census of the script.
+    /// The sum of these kinds of subscribers to a channel, from the counts logged with the script.
     fn subscribers(&mut self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let Some(bytes) = self.context.subscriber_counts else {
             return 1;
@@ -375,7 +375,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
         Reply::Array(pairs.collect())
     }
 
-    /// The commands that are not on keys, as far as every replica answers alike.
+    /// Runs the keyless commands whose reply is the same on every replica, and rejects the others.
     fn keyless_reply(
         &mut self,
         spec: &'static Spec,
@@ -410,7 +410,7 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
             "pubsub|numsub" => self.count_subscribers(args, CountKind::Channel),
             "pubsub|shardnumsub" => self.count_subscribers(args, CountKind::Shard),
             "cluster|keyslot" => Reply::Int(slot_of(args.get(2)).into()),
-            // They do not block in a script, and who has acknowledged what differs from node to node.
+            // These do not block in a script, and return zero because acknowledgements differ between nodes.
             "wait" => check_wait(args).map(|()| Reply::Int(0))?,
             "waitaof" => check_wait(args).map(|()| Reply::Array(vec![Reply::Int(0); 2]))?,
             _ => return Err(NOT_ALLOWED),

@@ -1,7 +1,7 @@
 //! The work that a script is charged for a command, beyond the call and its reply.
 //!
-//! Only commands that can take long and answer little are charged. The estimates depend on logical sizes
-//! alone, so they are equal on all replicas. They are part of the engine version: see `lua/version.rs`.
+//! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
+//! they are equal on all replicas. They are part of the engine version: see `lua/version.rs`.
 
 use crate::keyspace::Database;
 use crate::resp::{Args, Reply, parse_int};
@@ -31,7 +31,7 @@ impl Sizes<'_, '_> {
         self.databases().map(Database::len).sum::<usize>() as u64
     }
 
-    /// 0 if there is no such key.
+    /// Applies `size` to a key's value. Returns 0 if the key does not exist.
     pub fn measure(&self, key: &[u8], size: impl FnOnce(ValueRef<'_>) -> usize) -> u64 {
         let found = self
             .databases()
@@ -39,7 +39,7 @@ impl Sizes<'_, '_> {
         found.map_or(0, |entry| size(entry.value()) as u64)
     }
 
-    /// Elements of a collection; of a string, its blocks of 64 bytes.
+    /// The number of elements in a collection, or of 64-byte blocks in a string.
     fn elements(&self, key: &[u8]) -> u64 {
         self.measure(key, |value| value.elements())
     }
@@ -51,14 +51,14 @@ impl Sizes<'_, '_> {
         })
     }
 
-    /// Elements of each key of a command.
+    /// The element count of each of a command's keys.
     fn of_keys(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
         let mut sizes = Vec::new();
         spec.each_key(args, |at| sizes.push(self.elements(args.get(at))));
         sizes
     }
 
-    /// The same without the destination of a `*STORE` command.
+    /// Like `of_keys`, without the destination of a `*STORE` command.
     fn of_sources(&self, spec: &Spec, args: Args<'_>) -> Vec<u64> {
         let mut sizes = self.of_keys(spec, args);
         sizes.drain(..sizes.len().min(spec.name.ends_with("store").into()));
@@ -89,7 +89,7 @@ impl Sizes<'_, '_> {
         elements * 10
     }
 
-    /// What can be told before the command runs.
+    /// The part of the work that is known before the command runs.
     pub fn work_before(&self, spec: &Spec, args: Args<'_>) -> u64 {
         let number = |at: usize| args.at(at).and_then(parse_int);
         let compares_digest = |at: usize| args.is(at, "ifdeq") || args.is(at, "ifdne");
@@ -141,7 +141,7 @@ impl Sizes<'_, '_> {
         }
     }
 
-    /// What can be told once it has answered.
+    /// The part of the work that is known only after the command has run.
     pub fn work_after(&self, spec: &Spec, args: Args<'_>, reply: &Reply<'_>) -> u64 {
         let scanned = self.context.sink.scanned as u64 * LIST_STEP;
         match (spec.name, reply) {

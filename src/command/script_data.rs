@@ -15,16 +15,16 @@ use super::spec::{Flags, Route, Spec};
 pub(super) struct Growth {
     limit: Option<u64>,
     bytes: i64,
-    /// What may still be charged by arguments alone, which needs no lookup.
+    /// Bytes that may still be estimated from arguments alone, which needs no lookup.
     unmeasured_left: u64,
 }
 
 /// How a call is charged once it has run.
 pub(super) enum Charge {
     Nothing,
-    /// By the lengths of its keys, which had this size.
+    /// By the change in the lengths of its keys. Holds their size before the call.
     Keys(i64),
-    /// By the contents of the key at this position, which had this size.
+    /// By the change in one key's contents. Holds its argument index and its size before the call.
     Contents(usize, i64),
 }
 
@@ -61,7 +61,7 @@ impl Growth {
             )));
         }
         Ok(match spec.name {
-            // The key would only seem to vanish.
+            // The key moves to another database, so no memory is freed.
             "move" => Charge::Nothing,
             // The copy may be in another database.
             "copy" => Charge::Contents(1, 0),

@@ -1,17 +1,17 @@
-//! Arguments that hold secrets: neither the slow log nor an error repeats them.
+//! Redacts secret arguments for the slow log and for error messages.
 
 use crate::config;
 use crate::resp::Args;
 
-/// What stands in place of a secret, as in Redis.
+/// The placeholder for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// Commands with secrets, which may stand inside another one.
+/// Commands that can carry secrets, also when wrapped in another command.
 const SENSITIVE: [&str; 5] = ["acl", "auth", "config", "hello", "migrate"];
 
-/// Argument `at`, or [`REDACTED`] where it holds a secret, by the list of Redis: of `AUTH`, `HELLO`,
-/// `MIGRATE`, `CONFIG SET`, and of `ACL` what names a user. `name` is the command's, in any case; that of a
-/// subcommand is its container's.
+/// Returns argument `at`, or [`REDACTED`] if it is secret. As in Redis, that covers credentials in `AUTH`, `HELLO`,
+/// `MIGRATE` and `CONFIG SET`, and the `ACL` subcommands that name a user. `name` is the case-insensitive name of the
+/// command, or of a subcommand's container.
 pub fn redacted_arg<'a>(name: &[u8], args: Args<'a>, at: usize) -> &'a [u8] {
     let is = |command: &[u8]| name.eq_ignore_ascii_case(command);
     if is(b"with") || (is(b"acl") && args.is(1, "dryrun")) {

@@ -14,7 +14,8 @@ pub(super) struct SideEffects {
 }
 
 impl SideEffects {
-    /// Begins with a command that is about to run. Nearly always nobody asks.
+    /// Starts collecting for a command that is about to run. Returns `None` in the common case that neither effect is
+    /// enabled.
     #[inline]
     pub fn if_enabled(
         spec: &Spec,
@@ -34,7 +35,6 @@ impl SideEffects {
         })
     }
 
-    /// Takes note of what the command answers.
     #[cold]
     pub fn record_reply(&mut self, spec: &Spec, reply: &Reply<'_>) {
         if let Some(propagation) = &mut self.propagation {
@@ -42,7 +42,7 @@ impl SideEffects {
         }
     }
 
-    /// Leaves all of it in the outlet, once the command has run.
+    /// Writes the effects to the change sink, after the command has run.
     #[cold]
     pub fn finish(self, spec: &Spec, context: &mut Context<'_>, args: Args<'_>) {
         if let Some(propagation) = self.propagation {

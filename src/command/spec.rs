@@ -1,4 +1,4 @@
-//! What the table says of a command.
+//! Command metadata: the entries of the command table.
 
 use crate::catalog::version;
 use crate::resp::{Args, Error, Reply};
@@ -6,13 +6,13 @@ use crate::resp::{Args, Error, Reply};
 use super::blocking::BlockingSpec;
 use super::context::Context;
 
-/// What a handler answers: a reply that may borrow from the keyspace, or the command's own error.
+/// A handler's result: a reply that may borrow from the keyspace, or an error reply.
 pub type Outcome<'k> = Result<Reply<'k>, Error>;
 
 /// A command's action on the keyspace.
 pub type Handler = for<'k, 'c> fn(&'k mut Context<'c>, Args<'_>) -> Outcome<'k>;
 
-/// Where a command is answered.
+/// Where a command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     /// By the core that holds the connection, from the session or the node (`node/`).
@@ -34,16 +34,16 @@ pub enum Combine {
     Sum,
     /// Arrays are joined.
     Concat,
-    /// All are the same.
+    /// All replies are equal, so the first is used.
     First,
-    /// The same, and nothing but the catalog is changed: inside another command it runs once.
+    /// Like `First`, for a command that changes only the catalog. When nested, it runs once.
     Catalog,
-    /// Each is null, or a candidate and the number of keys that it was drawn from: one of them, each
-    /// key as likely as any other.
+    /// Each reply is null, or a candidate and the number of keys it was sampled from. One is picked, so that every key
+    /// is equally likely.
     Pick,
-    /// Digests are added and shown.
+    /// Digests are summed and formatted.
     Digest,
-    /// Only the shard that the cursor (argument 1) names is asked.
+    /// Only the shard encoded in the cursor (argument 1) runs the command.
     Cursor,
 }
 
@@ -57,32 +57,30 @@ pub enum Keys {
         last: i32,
         step: i32,
     },
-    /// A count of keys at `at`, the keys behind it; `first` is a further key before them (the
-    /// destination), or 0.
+    /// A key count at `at`, followed by the keys. `first` is the position of a destination key before them, or 0.
     Counted {
         at: usize,
         first: usize,
     },
     /// A count at argument 1, then that many pairs of a key and its value.
     CountedPairs,
-    /// Behind the first `STREAMS`, looked for from argument `from` on: the first half of what follows,
-    /// since each key has an id in the other.
+    /// The first half of the arguments after `STREAMS`, which is searched from argument `from` on. The second half are
+    /// ids.
     Streams {
         from: usize,
     },
-    /// As the function says: it appends the positions of the keys, and answers what else there is.
+    /// A function appends the positions of the keys and returns the key scope.
     Custom(fn(Args<'_>, &mut Vec<usize>) -> KeyScope),
 }
 
-/// Which keys a request may touch besides those among its arguments: some commands name keys only
-/// while they run.
+/// Which keys a request may touch. Some commands determine keys only at run time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyScope {
-    /// None.
+    /// Only the keys in its arguments.
     Named,
-    /// Others of the same slots.
+    /// Also other keys in the same slots.
     Slot,
-    /// Any.
+    /// Any key.
     All,
 }
 
@@ -97,7 +95,7 @@ impl Keys {
     }
 }
 
-/// The arguments a command takes, its name counted: exactly `n`, or at least `-n`. As Redis.
+/// The number of arguments including the name, as in Redis: exactly `n`, or at least `-n` if negative.
 pub type Arity = i32;
 
 /// Redis' groups of commands.
@@ -146,7 +144,7 @@ impl Flags {
     pub const SKIP_SLOWLOG: Flags = Flags(1 << 16);
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 17);
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
-    /// None of Redis': a number behind the key says how much there is to do.
+    /// Not a Redis flag: the cost depends on a numeric argument after the key.
     pub const VARIABLE_COST: Flags = Flags(1 << 31);
 
     /// Names of Redis' flags in the order of the bits, as `COMMAND INFO` gives them.
@@ -172,7 +170,7 @@ impl Flags {
         "no_mandatory_keys",
     ];
 
-    /// Reads and writes as the families combine them; `GROW` are writes that may take memory.
+    /// Common combinations. `GROW` marks writes that may allocate memory.
     pub const READ: Flags = Flags::READONLY;
     pub const READ_FAST: Flags = Flags::READ.or(Flags::FAST);
     pub const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -189,9 +187,8 @@ impl Flags {
     }
 }
 
-/// A set of Redis' ACL categories. Those that follow from flags (`@read`, `@write`, `@fast`,
-/// `@slow`, `@admin`, `@dangerous` with admin) and from the group are added by
-/// [`Spec::categories`]; to a container its group gives none, as in Redis.
+/// A set of Redis' ACL categories. [`Spec::categories`] adds those implied by the flags (`@read`, `@write`, `@fast`,
+/// `@slow`, `@admin`, and `@dangerous` with admin) and by the group. As in Redis, a container gets none from its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Category(pub u32);
 
@@ -219,7 +216,7 @@ impl Category {
     pub const TRANSACTION: Category = Category(1 << 19);
     pub const SCRIPTING: Category = Category(1 << 20);
 
-    /// Whether it names a type of data.
+    /// Whether the set includes the category of a collection type.
     const fn has_type(self) -> bool {
         let types = Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::HASH.0;
         self.0 & types != 0
@@ -251,7 +248,7 @@ impl Category {
     ];
 }
 
-/// Commands that take entries of a stream for a group, or move it: as in Redis nobody is told of that.
+/// Commands that consume stream entries for a group, or move its cursor. They count as reads for key-miss events.
 const STREAM_CONSUMING: &[&str] = &[
     "xack",
     "xackdel",
@@ -261,13 +258,13 @@ const STREAM_CONSUMING: &[&str] = &[
     "xreadgroup",
 ];
 
-/// Commands on a stream of which somebody hears who waits for it.
+/// Stream commands that can unblock a waiter.
 const STREAM_UNBLOCKING: &[&str] = &["xadd", "xgroup|create", "xgroup|destroy", "xnack"];
 
-/// What a command is.
+/// A command's metadata and handler.
 #[derive(Debug)]
 pub struct Spec {
-    /// Number in the log. Unique and never reused; see the ranges in `table.rs`.
+    /// The id stored in the log. Unique and never reused; see the ranges in `table.rs`.
     pub id: u16,
     /// Lower case.
     pub name: &'static str,
@@ -278,12 +275,12 @@ pub struct Spec {
     pub category: Category,
     pub group: Group,
     pub route: Route,
-    /// `None` for what the node answers itself.
+    /// `None` for commands that the node or the runner executes itself.
     pub handler: Option<Handler>,
-    /// How its requests wait where there is nothing for them, see `blocking.rs`.
+    /// The blocking behaviour, if any; see `blocking.rs`.
     pub waits: Option<&'static BlockingSpec>,
     pub since: &'static str,
-    /// The cluster's version from which on it exists, see `catalog`.
+    /// The cluster version that introduced the command; see `catalog`.
     pub version: u16,
     pub complexity: &'static str,
     /// Scripts can read it through `COMMAND DOCS`, so a released text must not change: replay would differ.
@@ -292,8 +289,8 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// A command of a family on the key at argument 1, read or written as `flags` say. What else
-    /// it is, its handler first of all, is for the family to fill in.
+    /// A base spec for a command on the key at argument 1, routed as a read or a write according to `flags`. The caller
+    /// fills in the handler and the other fields.
     pub const fn on_key(
         group: Group,
         id: u16,
@@ -324,7 +321,7 @@ impl Spec {
         }
     }
 
-    /// Whether `count` arguments, the name included, are right.
+    /// Whether `count` arguments, including the name, satisfy the arity.
     #[inline]
     pub fn accepts(&self, count: usize) -> bool {
         if self.arity >= 0 {
@@ -334,8 +331,8 @@ impl Spec {
         }
     }
 
-    /// Calls `each` with the position of every key, in order, and answers which others the command
-    /// may touch. Fewer where the arguments are not what the command wants: its handler will say so.
+    /// Calls `each` with the position of every key, in order, and returns the key scope. Malformed arguments may yield
+    /// fewer keys; the handler reports the error.
     pub fn each_key(&self, args: Args<'_>, mut each: impl FnMut(usize)) -> KeyScope {
         match self.keys {
             Keys::None => {}
@@ -381,19 +378,19 @@ impl Spec {
         KeyScope::Named
     }
 
-    /// Whether this request waits if there is nothing for it.
+    /// Whether this request blocks if no data is available.
     #[inline]
     pub fn blocks(&self, args: Args<'_>) -> bool {
         self.waits
             .is_some_and(|waits| (waits.timeout_ms)(args).is_some())
     }
 
-    /// Whether it names keys.
+    /// Whether the command has key arguments.
     pub fn has_keys(&self) -> bool {
         !matches!(self.keys, Keys::None)
     }
 
-    /// Whether the only key is argument 1: the case that routing need not look twice at.
+    /// Whether the only key is argument 1, which is the fast path for routing.
     #[inline]
     pub fn is_single_key(&self) -> bool {
         matches!(
@@ -406,8 +403,8 @@ impl Spec {
         )
     }
 
-    /// Whether this request takes a short time for certain, so that it need not be timed: it does
-    /// little for each of its bytes, and has fewer than `bytes_max`.
+    /// Whether this request is certain to be quick, and so need not be timed: it does little work per byte and has
+    /// fewer than `bytes_max` bytes.
     #[inline]
     pub fn is_short(&self, args: Args<'_>, bytes_max: usize) -> bool {
         (self.flags.has(Flags::FAST) || self.complexity == "O(1)")
@@ -415,24 +412,25 @@ impl Spec {
             && !(self.flags.has(Flags::VARIABLE_COST) && args.len() > 2)
     }
 
-    /// Whether it may change something. A command that runs scripts has no [`Flags::WRITE`], as in Redis.
+    /// Whether the command is routed through the log. This includes script commands, which lack [`Flags::WRITE`] as in
+    /// Redis.
     #[inline]
     pub fn writes(&self) -> bool {
         matches!(self.route, Route::Write | Route::WriteAll(_))
     }
 
-    /// Whether it takes entries of a stream for a group, or moves that.
+    /// Whether the command consumes stream entries for a group, or moves the group's cursor.
     pub fn consumes_stream(&self) -> bool {
         STREAM_CONSUMING.contains(&self.name)
     }
 
-    /// Whether what it changes may serve somebody who waits: no value of these other groups does. They may still
-    /// replace or remove a stream that a consumer waits for.
+    /// Whether the command's changes may serve a waiter. No client blocks on strings, hashes or sets, although their
+    /// commands may still replace or remove a stream that a consumer waits for.
     pub fn may_serve_waiters(&self) -> bool {
         use Group::{Bitmap, Hash, HyperLogLog, Set, String};
         match self.group {
             String | Hash | Set | Bitmap | HyperLogLog => false,
-            // As in Redis, what brings an entry, and what takes a group away.
+            // As in Redis, only commands that make an entry available, or create or destroy a group.
             Group::Stream => STREAM_UNBLOCKING.contains(&self.name),
             _ => self.writes(),
         }
@@ -459,7 +457,7 @@ impl Spec {
         add(self.flags.has(Flags::BLOCKING), Category::BLOCKING);
         let of_group = match self.group {
             _ if !self.subcommands.is_empty() => Category::NONE,
-            // Of the generic ones only those on keys are (`WAIT` is not).
+            // Generic commands are in `@keyspace` only if they act on keys (`WAIT` does not).
             Group::Generic if self.route == Route::Session => Category::NONE,
             // A generic command on certain types (SORT) belongs to those alone.
             Group::Generic if self.category.has_type() => Category::NONE,
@@ -476,7 +474,7 @@ impl Spec {
             Group::Geo => Category::GEO,
             Group::Stream => Category::STREAM,
             Group::Bitmap => Category::BITMAP,
-            // The flag says it: `HELP` has none.
+            // `@pubsub` comes from the flag, which `PUBSUB HELP` lacks.
             Group::PubSub | Group::Server | Group::Cluster => Category::NONE,
         };
         Category(bits | of_group.0)

@@ -1,8 +1,8 @@
-//! Subscriber counts for scripts: what `PUBLISH` and `PUBSUB NUMSUB` answer inside one.
+//! Subscriber counts for the replies of `PUBLISH` and `PUBSUB NUMSUB` inside a script.
 //!
-//! Subscriptions are not replicated, but a script must compute the same on every replica. So before a script
-//! that may publish is proposed, its node asks all nodes about each of its keys and arguments, and logs the
-//! counts with it. A channel that was not counted gets 1 if anybody may be subscribed to it, else 0.
+//! Subscriptions are not replicated, but a script must compute the same result on every replica. So before a script
+//! that may publish is proposed, its node queries all nodes for the subscribers of each key and argument, and logs the
+//! counts with it. An uncounted channel gets 1 if it may have a subscriber, else 0.
 //!
 //! | bytes of each count | meaning |
 //! |---|---|
@@ -19,7 +19,7 @@ use crate::value::ImageReader;
 
 use super::spec::Spec;
 
-/// What is counted. The numbers are in the log.
+/// The kind of a count. The discriminants are stored in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum CountKind {
@@ -78,15 +78,15 @@ fn mentions_pubsub(text: &[u8]) -> bool {
     })
 }
 
-/// Finds the scripts that need a census, and remembers it of those in the catalog.
+/// Detects the scripts that need subscriber counts, and caches the result for those in the catalog.
 #[derive(Default)]
 pub struct Detector {
-    /// By SHA-1, and by the name of a function.
+    /// Cached results: by script SHA-1, and by function name.
     known: [HashMap<Vec<u8>, bool, foldhash::fast::RandomState>; 2],
 }
 
 impl Detector {
-    /// The catalog has changed.
+    /// Clears the cache after a catalog change.
     pub fn invalidate(&mut self) {
         self.known.iter_mut().for_each(HashMap::clear);
     }
@@ -115,13 +115,13 @@ impl Detector {
         name: &[u8],
         text: impl FnOnce() -> Option<&'c [u8]>,
     ) -> bool {
-        /// Each name can be spelled in many ways.
+        /// Bounds the cache, because each name has many case variants.
         const KNOWN_MAX: usize = 4096;
         let known = &mut self.known[kind];
         if let Some(mentions) = known.get(name) {
             return *mentions;
         }
-        // It may be loaded by a command that is still on its way.
+        // An unknown script may be loaded by a command that is still in flight.
         let Some(mentions) = text().map(mentions_pubsub) else {
             return true;
         };
@@ -141,21 +141,21 @@ pub(super) struct SubscriberCounts<'a> {
 }
 
 impl<'a> SubscriberCounts<'a> {
-    /// `args` are the script's.
+    /// Decodes the logged counts. `args` are the script's arguments.
     pub fn read(bytes: &'a [u8], args: Args<'a>) -> SubscriberCounts<'a> {
         let (mut reader, mut counts) = (ImageReader::new(bytes), HashMap::new());
         let mut counted: HashSet<_> = channels(args).collect();
         while let (Ok(count), Ok(key @ [kind, channel @ ..])) = (reader.u32(), reader.field()) {
             counts.insert(key, count);
             if *kind <= CountKind::Shard as u8 {
-                // For another script of the same transaction.
+                // The channel may have been counted for another script in the same transaction.
                 counted.insert(channel);
             }
         }
         SubscriberCounts { counts, counted }
     }
 
-    /// The sum of these tallies for `channel`. Never 0 if it may have a subscriber.
+    /// The sum of the counts of these kinds for `channel`. Never 0 if it may have a subscriber.
     pub fn subscribers(&self, channel: &[u8], kinds: &[CountKind]) -> i64 {
         let count = |kind: CountKind, channel: &[u8]| {
             let count = self.counts.get(&kind.key(channel)[..]);

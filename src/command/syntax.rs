@@ -1,21 +1,20 @@
-//! What a command takes, as `COMMAND DOCS` describes it, of which redis-cli makes its hints, and as the `HELP` of
-//! containers shows it.
+//! Argument syntax for `COMMAND DOCS`, from which redis-cli builds its hints, and for the `HELP` of containers.
 //!
-//! `syntax.txt` has a line for each command that takes anything: its name, then its arguments.
+//! `syntax.txt` has a line for each command with arguments: its name, then the arguments.
 //!
 //! | text | an argument that |
 //! |---|---|
 //! | `value`, `count:integer` | is a string, or of the type named |
-//! | `key:key` | is a key; `/1` behind it: it belongs to that key specification, not to the next |
-//! | `ADDR=addr(ip:port)` | follows a word, and is shown under another name than its own |
-//! | `NX`, `change=CH` | is a word; its name is the word's, or the one given |
+//! | `key:key` | is a key; a suffix such as `/1` selects a key specification other than the next one |
+//! | `ADDR=addr(ip:port)` | follows a keyword, and has a display text |
+//! | `NX`, `change=CH` | is a keyword, optionally with a different name |
 //! | `range=(start end)`, `order=(ASC \| DESC)` | is all of these, or one of them |
-//! | `[..]`, `..+...`, `.....` | may be left out; may be repeated with its word; may be repeated |
+//! | `[..]`, `..+...`, `.....` | is optional; may repeat with its keyword; may repeat |
 //!
 //! `syntax_v1.txt` has the lines that were different at cluster version 1, where scripts could read them.
 //!
-//! Not shown: with which release of Redis an argument came. A client leaves out what is newer than
-//! the server, and nothing here is.
+//! The Redis release that added an argument is omitted. Clients use it only to hide arguments newer than the server,
+//! and there are none here.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -39,7 +38,7 @@ pub(super) fn arguments(name: &str, version: u16) -> Vec<Reply<'static>> {
     arguments.iter().map(Argument::describe).collect()
 }
 
-/// The same as text, with a space before each: ` <username> [<rule> [<rule> ...]]`.
+/// A command's arguments as usage text, with a space before each: ` <username> [<rule> [<rule> ...]]`.
 pub(super) fn usage(name: &str) -> String {
     let arguments = read(name);
     arguments.iter().fold(String::new(), |mut text, argument| {
@@ -128,10 +127,10 @@ impl Argument {
     }
 }
 
-/// Goes through a line.
+/// Parses one line of `syntax.txt`.
 struct Reader {
     rest: &'static str,
-    /// Key specifications that arguments had so far.
+    /// Index of the next key specification.
     keys: i64,
 }
 
@@ -142,7 +141,7 @@ impl Reader {
         rest.is_some()
     }
 
-    /// What stands before the first of `ends`, or all.
+    /// Consumes the text up to the first of `ends`, or all of it.
     fn until(&mut self, ends: &[char]) -> &'static str {
         let end = self.rest.find(ends).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
@@ -150,7 +149,7 @@ impl Reader {
         word
     }
 
-    /// Arguments up to a closing mark, and whether they are alternatives.
+    /// Parses arguments up to a closing bracket. Also returns whether they are alternatives.
     fn list(&mut self) -> (Vec<Argument>, bool) {
         let (mut list, mut either) = (Vec::new(), false);
         loop {
@@ -181,7 +180,7 @@ impl Reader {
                 argument.arguments = arguments;
                 break;
             }
-            // Where a word is to begin, the mark is a word itself.
+            // At the start of a word, `=` is itself a keyword.
             let word = match self.eat("=") {
                 true => "=",
                 false => self.until(&['=', '(', ':', '/', '+', '.', ' ', ')', ']']),
@@ -211,7 +210,7 @@ impl Reader {
         argument
     }
 
-    /// What stands behind the name of an argument that is a value.
+    /// Parses the display text, type and key index after the name of a value argument.
     fn value(&mut self, argument: &mut Argument) {
         if self.eat("(") {
             argument.display = Some(self.until(&[')']));
@@ -238,7 +237,7 @@ mod tests {
     use crate::command::resolve::by_full_name;
     use crate::command::table::public;
 
-    /// Words that arguments take at the least, and whether they always take as many.
+    /// The minimum number of words of an argument, and whether that number is fixed.
     fn words(argument: &Argument) -> (usize, bool) {
         let parts: Vec<(usize, bool)> = argument.arguments.iter().map(words).collect();
         let (least, fixed) = match argument.kind {
@@ -267,9 +266,9 @@ mod tests {
             assert!(by_full_name(name.as_bytes()).is_some(), "{name}");
         }
         let all = public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-        // The table wants a filter where the description, as Redis', has each of them optional.
+        // The arity of `CLIENT KILL` requires a filter, but its syntax, like Redis', makes each one optional.
         let all = all.filter(|spec| spec.subcommands.is_empty() && spec.name != "client|kill");
-        // Only a polygon, which is longer, goes without a centre.
+        // The centre is optional only with a polygon, which takes more arguments.
         let all = all.filter(|spec| !spec.name.starts_with("geosearch"));
         for spec in all {
             let taken = read(spec.name);
@@ -278,7 +277,7 @@ mod tests {
             let least = names + taken.iter().map(|part| part.0).sum::<usize>();
             let fixed = taken.iter().all(|part| part.1);
             assert_eq!(spec.arity.unsigned_abs() as usize, least, "{}", spec.name);
-            // `QUIT` takes anything.
+            // Not the converse: `QUIT` accepts any arguments.
             assert!(spec.arity < 0 || fixed, "{}", spec.name);
         }
     }

@@ -19,9 +19,9 @@
 //! | 650-659 | HyperLogLog |
 //! | 660-679 | geo |
 //! | 700-749 | users |
-//! | 760-769 | what stands for the application's own |
-//! | 800 on | the application's own, in this process alone |
-//! | 790-799 | other servers' data |
+//! | 760-769 | log representation of custom commands |
+//! | 800 on | custom commands; valid in this process only |
+//! | 790-799 | replication from and to Redis |
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -65,15 +65,15 @@ pub(super) const FAMILIES: &[&[Spec]] = &[
     custom::SPECS,
 ];
 
-/// Longest name that the fast look-up takes; others go by the map.
+/// The longest name in the fast lookup table. Longer names use the map.
 const SHORT_MAX: usize = 16;
 
-/// Places of the fast look-up: a power of two well above the number of commands.
+/// Buckets in the fast lookup table: a power of two well above the number of commands.
 const BUCKETS: usize = 2048;
 
 struct Table {
     all: Vec<&'static Spec>,
-    /// Those that have a name which a client can say.
+    /// The commands that clients can call by name.
     public: Vec<&'static Spec>,
     by_id: Vec<Option<&'static Spec>>,
     by_name: Names,
@@ -81,14 +81,14 @@ struct Table {
     buckets: Vec<Option<(u128, usize, &'static Spec)>>,
 }
 
-/// Every command of the versions that this node speaks.
+/// Every command of the cluster versions that this node supports.
 fn supported() -> impl Iterator<Item = &'static Spec> {
     let all = FAMILIES.iter().flat_map(|family| family.iter());
     all.filter(|spec| spec.version <= version::supported())
         .chain(custom::specs())
 }
 
-/// Every command that a client can send: internal ones have no name for it.
+/// Every command that a client can send, that is, all but the internal ones.
 pub(super) static SENDABLE: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
     supported()
         .filter(|spec| !spec.name.starts_with("__"))
@@ -145,7 +145,7 @@ pub fn by_id(id: u16) -> Option<&'static Spec> {
     TABLE.by_id.get(id as usize).copied().flatten()
 }
 
-/// The command that clients call by this name, in any case. O(1).
+/// Looks up a command by the name that clients use, ignoring case. O(1).
 #[inline]
 pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     let Some(folded) = fold(name) else {
@@ -165,8 +165,7 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     None
 }
 
-/// A name of up to 16 bytes as a number, upper case made lower. With the name's length it says
-/// all of the name.
+/// Packs a name of up to 16 bytes into a number, in lower case. Together with the length it identifies the name.
 #[inline]
 fn fold(name: &[u8]) -> Option<u128> {
     let word = |at: usize| {
@@ -183,7 +182,7 @@ fn fold(name: &[u8]) -> Option<u128> {
     // Two loads that may overlap, in place of a copy of unknown length.
     let (low, high) = match name.len() {
         0 => (0, 0),
-        // First, middle and last: all of them up to three.
+        // The first, middle and last byte cover any name of up to three bytes.
         len @ 1..=3 => {
             let byte = |at: usize| u64::from(name[at]);
             (byte(0) | byte(len / 2) << 8 | byte(len - 1) << 16, 0)
@@ -198,12 +197,12 @@ fn fold(name: &[u8]) -> Option<u128> {
     Some(u128::from(lower(low)) | u128::from(lower(high)) << 64)
 }
 
-/// Eight bytes with the upper case letters among them made lower.
+/// Converts eight packed bytes to ASCII lower case.
 #[inline]
 fn lower(bytes: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     let low_bits = bytes & (0x7F * EACH);
-    // The top bit of each byte says: at least 'A', above 'Z', ASCII.
+    // The top bit of each byte holds the tests: at least 'A', above 'Z', ASCII.
     let from_a = low_bits + (0x80 - b'A' as u64) * EACH;
     let above_z = low_bits + (0x7F - b'Z' as u64) * EACH;
     let upper = (from_a & !above_z & !bytes) & (0x80 * EACH);
@@ -243,12 +242,11 @@ mod tests {
             let (name, writes) = (spec.name, spec.writes());
             let is_scripting = spec.group == Group::Scripting;
             let has_write_flag = spec.flags.has(Flags::WRITE);
-            // Of scripts, and of REPLICAOF, Redis does not say what they write.
+            // Redis does not flag scripts or `REPLICAOF` as writes.
             let is_exempt = is_scripting || replicaof::is_replicaof_command(spec);
             assert!(has_write_flag == writes || is_exempt, "{name}");
             let runs_a_script = is_scripting && !matches!(spec.keys, Keys::None);
-            // What the runner goes through, or the shard does itself: others' commands, and changes of
-            // the catalog.
+            // The runner executes commands that nest others, and the shard applies catalog changes itself.
             let needs_no_handler = runs_a_script
                 || replicaof::is_replicaof_command(spec)
                 || matches!(spec.id, CATALOG | transaction::EXEC);

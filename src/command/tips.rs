@@ -1,8 +1,8 @@
-//! What a client should know of a command beyond its flags: replies that differ from call to call,
-//! and for clients of a cluster which nodes to ask and what to make of the replies.
+//! Command tips: which replies are nondeterministic, and which nodes a cluster client should query and how it should
+//! merge the replies.
 //!
-//! As Redis gives them. They hold here as well: settings and measurements are each node's own, and all
-//! slots have one owner, so that nothing is ever split.
+//! The tips equal Redis'. They apply here too: settings and metrics are per node, and within a group all slots have one
+//! owner, so no request is split.
 
 /// Tips, and the commands that each is for.
 const TIPS: &[(&str, &[&str])] = &[

@@ -1,7 +1,7 @@
-//! MULTI .. EXEC as one mutation: what was queued, and what was watched.
+//! Encodes and runs a `MULTI` .. `EXEC` transaction as one mutation.
 //!
-//! The client's own EXEC is answered by the node; what travels and is applied is [`EXEC`], whose
-//! first argument lists the watched keys and whose others are commands as `mutation` writes them.
+//! The node handles the client's `EXEC` and logs the internal command [`EXEC`]. Its first argument lists the watched
+//! keys; the others are the queued commands, encoded as mutations.
 
 use std::sync::Arc;
 
@@ -22,17 +22,16 @@ use super::{custom, eval, mutation, replicaof};
 /// Id of the transaction as a mutation.
 pub const EXEC: u16 = 330;
 
-/// Id of the question for a key's version.
+/// Id of the query for a key's version.
 pub const VERSION: u16 = 332;
 
-/// Id of the digest of everything (`DEBUG DIGEST`).
+/// Id of the query for the dataset's digest (`DEBUG DIGEST`).
 pub const DIGEST: u16 = 333;
 
-/// Id of a change of the catalog, which is its one argument. The shard itself carries it out.
+/// Id of a catalog change, which is the only argument. The shard applies it directly.
 pub const CATALOG: u16 = 334;
 
-/// Id of what stands in place of a queued command that was not allowed when `EXEC` came: it answers with the
-/// error that is its argument.
+/// Id of the placeholder for a queued command that was denied at `EXEC`. It returns its argument as an error.
 pub const REFUSED: u16 = 339;
 
 const INTERNAL: Spec = Spec {
@@ -44,7 +43,7 @@ const INTERNAL: Spec = Spec {
     category: Category::NONE,
     group: Group::Transactions,
     route: Route::Write,
-    // The runner goes through it, by `run_transaction`.
+    // The runner calls `run_transaction` instead.
     handler: None,
     waits: None,
     since: "7.2.0",
@@ -106,7 +105,7 @@ pub(super) const SPECS: &[Spec] = &[
     },
 ];
 
-/// The argument that lists what was watched.
+/// Encodes the watched keys as one argument.
 pub fn write_watched(watched: &[Watched]) -> Vec<u8> {
     let mut out = Vec::new();
     for watch in watched {
@@ -118,7 +117,7 @@ pub fn write_watched(watched: &[Watched]) -> Vec<u8> {
     out
 }
 
-/// Calls `each` with (database, key, version) of what was watched.
+/// Calls `each` with the database, name and version of every watched key.
 pub(super) fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
     let mut reader = ImageReader::new(list);
     while let (Ok(db), Ok(version)) = (reader.byte(), reader.u64()) {
@@ -129,9 +128,8 @@ pub(super) fn each_watched(list: &[u8], mut each: impl FnMut(u8, &[u8], u64)) {
     }
 }
 
-/// Calls `each` with (database, key) of every key that the command may touch, keys watched and
-/// keys of queued commands included, and answers which others it may touch. `catalog`: that of the
-/// position.
+/// Calls `each` with the database and name of every key of the command, including watched keys and those of queued
+/// commands. Returns the key scope. `catalog` is the one at the command's log position.
 pub fn each_db_key(
     catalog: &Catalog,
     spec: &Spec,
@@ -142,7 +140,7 @@ pub fn each_db_key(
     visit_keys(Some(catalog), spec, db, args, each)
 }
 
-/// As [`each_db_key`], for a command whose log position is not known yet: a script may touch any key.
+/// Like [`each_db_key`], for a command whose log position is not known yet: a script may touch any key.
 pub fn each_db_key_without_catalog(
     spec: &Spec,
     db: u8,
@@ -212,9 +210,8 @@ pub fn queued_command<'a>(
     Some((spec, head.db, args))
 }
 
-/// Runs a transaction: null when something that was watched has changed, else what `run`
-/// answers to each queued command in turn, given with its database. A command's own error does not
-/// stop the others, as in Redis.
+/// Runs a transaction. Returns null if a watched key has changed, and otherwise the replies of `run` to each queued
+/// command in order. As in Redis, a failing command does not stop the others.
 pub fn run_transaction(
     context: &mut Context<'_>,
     args: Args<'_>,
@@ -243,7 +240,7 @@ pub fn run_transaction(
                 run(context, spec, db, args)
             }
             None if mutation::head(queued).is_some_and(|head| head.id == FIXED_REPLY) => {
-                // No client waits for the reply, but later commands depend on the draw.
+                // No client waits for the reply, but later commands depend on the RNG advancing.
                 context.rng.number();
                 Reply::Ok
             }
@@ -252,7 +249,7 @@ pub fn run_transaction(
     Reply::Array(replies.collect())
 }
 
-/// The user whose rights bind what a command calls, by the catalog at its position.
+/// The user whose ACL applies to a command's nested calls, from the catalog at its log position.
 fn acl_user(command: &[u8], catalog: &Catalog) -> Option<Arc<User>> {
     let name = mutation::user(command, mutation::head(command)?)?;
     Some(user_or_deny_all(catalog, name))

@@ -1,7 +1,7 @@
-//! Changes of users, as the log has them: every shard of every node makes the same of them.
+//! Logged changes to ACL users. Every shard of every node applies them identically.
 //!
-//! The node that took the command from its client has read the rules and knows that they are right, as far
-//! as it knows the users. Passwords in clear text never come here: of those the log has hashes.
+//! The node that accepted the command has validated the rules against its own view of the users. The log holds only
+//! password hashes, never plain text.
 
 use std::collections::HashSet;
 
@@ -19,7 +19,7 @@ pub const SET_USER: u16 = 720;
 pub const DELETE_USERS: u16 = 721;
 pub const REPLACE_USERS: u16 = 722;
 
-/// A mutation of the users.
+/// The spec of a mutation that changes users.
 const fn mutation(
     id: u16,
     name: &'static str,
@@ -61,10 +61,10 @@ pub(super) const SPECS: &[Spec] = &[
     ),
 ];
 
-/// What stands in place of a rule with a password, also of one that may be one.
+/// The placeholder for a password, or for text that may be one.
 const REDACTED: &str = "(redacted)";
 
-/// A rule for an error text. It ends where a password or a hash may begin, also inside a selector.
+/// Formats a rule for an error message, truncated where a password or hash may start, also inside a selector.
 pub fn redacted(rule: &[u8]) -> String {
     let starts_word =
         |at: usize| at == 0 || rule[at - 1] == b'(' || rule[at - 1].is_ascii_whitespace();
@@ -74,7 +74,7 @@ pub fn redacted(rule: &[u8]) -> String {
     }
 }
 
-/// What is wrong with a rule, as `ACL SETUSER` says it.
+/// The `ACL SETUSER` error for an invalid rule.
 pub(super) fn rule_error(rule: &[u8], error: RuleError) -> Error {
     let text = redacted(rule);
     Error::new(format!(
@@ -82,10 +82,10 @@ pub(super) fn rule_error(rule: &[u8], error: RuleError) -> Error {
     ))
 }
 
-/// The user that `rules` make of the one of this name, or of a new one; `created_at` is for that.
+/// Applies `rules` to a copy of the existing user, or to a new user created at `created_at`.
 ///
 /// # Errors
-/// Redis' text for the first rule that is wrong.
+/// Redis' message for the first invalid rule.
 pub(super) fn apply_rules<'r>(
     existing: Option<&User>,
     name: &[u8],
@@ -105,10 +105,10 @@ pub(super) fn apply_rules<'r>(
     }
 }
 
-/// Checks rules of `ACL SETUSER` against a user, as far as this node knows it. Returns them as they are logged.
+/// Validates `ACL SETUSER` rules against this node's view of the user. Returns them in the form that is logged.
 ///
 /// # Errors
-/// Redis' text for the first that is wrong.
+/// Redis' message for the first invalid rule.
 pub fn check_rules(
     existing: Option<&User>,
     name: &[u8],
@@ -136,8 +136,8 @@ fn checked(
     }
 }
 
-/// `channels name rule ..`: changes a user, or makes one; `channels` is 1 where it may use all of them
-/// unless a rule says otherwise, else 0.
+/// `__setuser channels name rule ..`: changes or creates a user. `channels` is 1 if all channels are allowed by
+/// default, else 0.
 pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = RuleOptions {
         all_channels: args.get(1) == b"1",
@@ -157,7 +157,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     Ok(Reply::Ok)
 }
 
-/// `name ..`: deletes users. Answers how many of them there were.
+/// `__deluser name ..`: deletes users, and returns how many existed.
 pub(super) fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let all = users(context.latest_catalog());
     let mut names: Vec<&[u8]> = args.iter_from(1).collect();
@@ -170,8 +170,7 @@ pub(super) fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(Reply::count(names.len()))
 }
 
-/// `name rules name rules ..`: these are the users from here on. The default one stays where it is not among
-/// them.
+/// `__users name rules name rules ..`: replaces all users. The default user is kept if it is not listed.
 pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let all = users(context.latest_catalog());
     let names: HashSet<&[u8]> = args.iter_from(1).step_by(2).collect();
@@ -185,7 +184,7 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
         if existing.is_some_and(|user| user.rules() == rules) {
             continue;
         }
-        // Connections of a user who stays go on.
+        // Keep the creation position, so that an existing user's connections stay open.
         let created_at = existing.map_or(context.version, |user| user.made_at());
         let user = User::read(name, created_at, rules, &REPLICATED);
         let user = user.map_err(|error| Error::new(format!("ERR {error}")))?;
@@ -195,10 +194,10 @@ pub(super) fn replace<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Ok)
 }
 
-/// Users by the lines of a file: `user name rule ..` each.
+/// Parses an ACL file, whose lines are `user name rule ..`.
 ///
 /// # Errors
-/// What is wrong, in Redis' words, with the numbers of the lines; no password is repeated.
+/// Redis' messages with line numbers. They never include a password.
 pub(super) fn read_file(
     text: &[u8],
     file: &str,
@@ -238,10 +237,10 @@ pub(super) fn read_file(
     }
 }
 
-/// A user of these rules.
+/// Builds a user from the words of its rules.
 ///
 /// # Errors
-/// What is wrong with them.
+/// A message for the first invalid rule.
 pub(super) fn read_user(
     name: &[u8],
     words: Vec<&[u8]>,
@@ -250,9 +249,9 @@ pub(super) fn read_user(
     let rules =
         join_selectors(&words).map_err(|_| "Unmatched parenthesis in selector definition")?;
     let user = checked(None, name, &rules, options).map(|(user, _)| user);
-    // Nobody has sent a command.
+    // Reword the error, since it does not come from `ACL SETUSER`.
     user.map_err(|error| {
-        // A word that is no rule may be a password without its `>`, or the rest of one with a space.
+        // An unknown rule may be a password without its `>`, or the rest of one that contains a space.
         let is_unknown = |rule: &Vec<u8>| error.0 == rule_error(rule, RuleError::Syntax).0;
         if let Some(at) = rules.iter().position(is_unknown) {
             return format!("Syntax error in rule {}", at + 1);

@@ -1,4 +1,4 @@
-//! What `ACL SAVE` and `CONFIG REWRITE` write of users reads back, and so does what Redis and Valkey write.
+//! Users written by `ACL SAVE` and `CONFIG REWRITE` can be loaded again, and so can those written by Redis and Valkey.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -11,7 +11,7 @@ use crate::command::user_settings::users_of_lines;
 use crate::command::user_show::{config_line, user_line};
 use crate::config::{Config, Startup};
 
-/// Any bytes, with many that mean something in a rule or a file.
+/// Random bytes, biased towards those with a special meaning in rules or files.
 fn arbitrary(random: &mut StdRng) -> Vec<u8> {
     let special: Vec<&str> =
         "a,b,*,*,(,),),\",',\\,#,|,ü,\u{a0},\u{2028},\u{fffd},\x0b, ,\n, +@all"
@@ -56,7 +56,7 @@ fn any_user_that_is_accepted_reads_back_from_both_files() {
         else {
             continue;
         };
-        // As every node applies the log entry and reads the catalog's row.
+        // Apply the log entry and parse the catalog row, as every node does.
         let logged = logged.iter().map(Vec::as_slice);
         let applied = apply_rules(None, &name, 0, logged, &REPLICATED).unwrap();
         let stored = User::read(&name, 0, &applied.rules(), &REPLICATED).unwrap();

@@ -1,5 +1,4 @@
-//! What names in users' rules stand for: commands by their own names, whatever `rename-command` has them
-//! called, and categories.
+//! Resolves command and category names in ACL rules. Rules use the original names, regardless of `rename-command`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -11,7 +10,7 @@ use super::missing::missing;
 use super::spec::{Category, Spec};
 use super::table::SENDABLE;
 
-/// The commands and subcommands of each name: a container comes with its parts.
+/// The command set for each name. A container includes its subcommands.
 static COMMANDS: LazyLock<HashMap<&'static str, (&'static Spec, CommandSet)>> =
     LazyLock::new(|| {
         let all = SENDABLE.iter().copied().flat_map(with_subcommands);
@@ -28,31 +27,32 @@ fn with_subcommands(spec: &'static Spec) -> impl Iterator<Item = &'static Spec> 
     std::iter::once(spec).chain(spec.subcommands)
 }
 
-/// As this node's own rules are read.
+/// Parse options for rules from this node's clients and settings.
 pub(super) const LOCAL: RuleOptions = RuleOptions {
     names,
     all_channels: false,
     keeps_unknown: false,
 };
 
-/// As what the catalog has is read, and what the log says of users: every node comes to the same rules.
+/// Parse options for rules in the catalog and the log. Unknown names are kept, so that every node stores the same
+/// rules.
 pub(super) const REPLICATED: RuleOptions = RuleOptions {
     keeps_unknown: true,
     ..LOCAL
 };
 
-/// The users of the cluster, with what they may do here.
+/// The cluster's users, with their rules resolved against this node's command table.
 pub fn users(catalog: &Catalog) -> &Arc<Users> {
     catalog.users(&REPLICATED)
 }
 
-/// The user of this name; one that may do nothing where it was deleted.
+/// The user with this name, or a user without permissions if it was deleted.
 pub fn user_or_deny_all(catalog: &Catalog, name: &[u8]) -> Arc<User> {
     let known = users(catalog).get(name).cloned();
     known.unwrap_or_else(|| User::new(name, 0, false).into())
 }
 
-/// The commands of a category, named without its `@`, in any case.
+/// The commands in a category. The name is case-insensitive and has no `@`.
 pub(super) fn of_category(name: &str) -> Option<impl Iterator<Item = &'static Spec>> {
     let is_match = |known: &&str| known[1..].eq_ignore_ascii_case(name);
     let bit = Category::NAMES.iter().position(is_match)?;
@@ -82,14 +82,14 @@ fn names(name: &str) -> Result<RuleTarget, RuleError> {
             let nothing = OTHER_CATEGORIES.contains(&category).then_some(NOTHING);
             return nothing.ok_or(RuleError::UnknownName);
         };
-        // Where a container belongs to it, so do its parts, as in Redis.
+        // As in Redis, a container's category includes its subcommands.
         let ids = found.flat_map(with_subcommands).map(|spec| spec.id);
         return Ok(RuleTarget::Commands(ids.collect()));
     }
     if let Some((_, commands)) = COMMANDS.get(name) {
         return Ok(RuleTarget::Commands(*commands));
     }
-    // Redis' files name what is not here yet.
+    // ACL files from Redis may name commands that quorate lacks.
     let is_missing = |name: &str| missing(name.as_bytes()).is_some();
     let Some((command, argument)) = name.rsplit_once('|') else {
         let nothing = is_missing(name).then_some(NOTHING);

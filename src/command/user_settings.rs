@@ -1,4 +1,4 @@
-//! What a node's own settings say of users: `aclfile` or `user` lines, and `requirepass`.
+//! Users defined by a node's settings: `aclfile` or `user` lines, and `requirepass`.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use crate::config::{Config, words};
 use super::user_change::{read_file, read_user};
 use super::user_names::{LOCAL, users};
 
-/// How this node reads rules that are meant for it.
+/// The parse options for rules given to this node.
 pub fn rule_options(config: &Config) -> RuleOptions {
     RuleOptions {
         all_channels: config.all_channels(),
@@ -17,10 +17,10 @@ pub fn rule_options(config: &Config) -> RuleOptions {
     }
 }
 
-/// The users of the file that `aclfile` names. Blocks.
+/// Loads the users from `aclfile`. Blocks on I/O.
 ///
 /// # Errors
-/// What is wrong with it, in one line. It holds no password.
+/// A one-line message that contains no password.
 pub fn users_of_file(config: &Config) -> Result<Vec<User>, String> {
     let file = config.acl_file().unwrap_or_default();
     let text = fs::read(file)
@@ -28,22 +28,22 @@ pub fn users_of_file(config: &Config) -> Result<Vec<User>, String> {
     read_file(&text, file, &rule_options(config))
 }
 
-/// What the settings ask for. Where they say nothing, the users are as the catalog has them.
+/// The users that the settings define. Whatever they do not mention stays as it is in the catalog.
 #[derive(Debug, Clone, Default)]
 pub struct ConfiguredUsers {
-    /// These are the users, and no others; the default one is as it was where it is not among them.
+    /// The complete list of users. The default user is unchanged if it is not listed.
     users: Option<Vec<User>>,
-    /// The default user's password, where no rules of that user say it.
+    /// `requirepass`, unless `users` defines the default user.
     password: Option<Password>,
-    /// The default user has all rights again.
+    /// `reset-default-user`: restores all permissions of the default user.
     resets: bool,
 }
 
 impl ConfiguredUsers {
-    /// Reads them. Blocks.
+    /// Reads the settings. Blocks on I/O.
     ///
     /// # Errors
-    /// What is wrong; it holds no password.
+    /// A message that contains no password.
     pub fn read(config: &Config) -> Result<ConfiguredUsers, String> {
         let lines = config.user_lines();
         let users = match (config.acl_file(), lines) {
@@ -63,8 +63,8 @@ impl ConfiguredUsers {
         })
     }
 
-    /// What they ask for at a start with an empty catalog, or on a node alone, where the catalog has
-    /// something else.
+    /// The change that makes the catalog match the settings, if they differ. Used at a start with an empty catalog, and
+    /// on a standalone node.
     pub fn difference(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
         let mut change = Change::default();
@@ -86,8 +86,8 @@ impl ConfiguredUsers {
         (!change.rows.is_empty()).then_some(change)
     }
 
-    /// What gives the default user back all rights, where that is asked for and it has not got them: for
-    /// any node, at any time.
+    /// The change that restores the default user's permissions, if that is configured and needed. Any node may propose
+    /// it at any time.
     pub fn reset(&self, catalog: &Catalog) -> Option<Change> {
         let current = users(catalog);
         let wanted = self.default_user(current.default_user());
@@ -104,7 +104,7 @@ impl ConfiguredUsers {
         !self.resets && configured.any(|user| user.name() == DEFAULT)
     }
 
-    /// The default user as the settings want it, but for rules of its own.
+    /// The default user after `reset-default-user` and `requirepass`, ignoring its `user` line.
     fn default_user(&self, current: &User) -> User {
         let mut user = match self.resets {
             true => User::unrestricted(DEFAULT, &LOCAL),
@@ -112,7 +112,7 @@ impl ConfiguredUsers {
         };
         if let Some(password) = &self.password {
             for rule in ["resetpass".to_string(), format!("#{password}")] {
-                // Neither can be wrong.
+                // Neither rule can fail.
                 let _ = user.apply(rule.as_bytes(), &LOCAL);
             }
         }
@@ -120,13 +120,13 @@ impl ConfiguredUsers {
     }
 }
 
-/// Whether a user has these rules.
+/// Whether the user exists with the same rules.
 fn is_unchanged(current: &Users, user: &User) -> bool {
     let known = current.get(user.name());
     known.is_some_and(|known| known.rules() == user.rules())
 }
 
-/// Users by the words of `user` lines.
+/// Parses the arguments of `user` directives.
 pub(super) fn users_of_lines(lines: &[String], options: &RuleOptions) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for line in lines {
@@ -134,7 +134,7 @@ pub(super) fn users_of_lines(lines: &[String], options: &RuleOptions) -> Result<
         let mut words = line.iter().map(Vec::as_slice);
         let name = words.next().filter(|name| is_name(name));
         let name = name.ok_or("a user directive needs a user name")?;
-        // With the name forgotten, a password stands in its place.
+        // If the name was omitted, the first word may be a password.
         let label = match name.first() {
             Some(b'>' | b'<' | b'#' | b'!') => "(redacted)".into(),
             _ => String::from_utf8_lossy(name),
@@ -183,7 +183,7 @@ mod tests {
         let default = format!("user default on sanitize-payload #{hash} ~* &* +@all");
         assert_eq!(acl_list(&catalog), default);
         assert!(password.difference(&catalog).is_none() && password.reset(&catalog).is_none());
-        // Without a word the catalog stays.
+        // Without any user setting, the catalog is unchanged.
         assert!(
             configured_users(&[])
                 .unwrap()

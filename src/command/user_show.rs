@@ -1,4 +1,4 @@
-//! What `ACL` answers of users, commands and categories.
+//! Replies of the read-only `ACL` subcommands.
 
 use crate::acl::{Selector, User, Users};
 use crate::config::words;
@@ -11,11 +11,11 @@ use super::spec::Category;
 use super::table::by_name;
 use super::user_names::of_category;
 
-/// Bits of a password that `ACL GENPASS` makes, and at most.
+/// The default and maximum bits of an `ACL GENPASS` password.
 const PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 
-/// The line of a user in a file.
+/// A user's line in an ACL file.
 pub fn user_line(user: &User) -> Vec<u8> {
     [b"user ", user.name(), b" ", &user.rules()[..]].concat()
 }
@@ -90,7 +90,7 @@ pub fn categories(args: Args<'_>) -> Result<Reply<'static>, Error> {
 /// `ACL GENPASS [bits]`
 ///
 /// # Errors
-/// Too many bits, or none.
+/// The number of bits is out of range.
 pub fn password(args: Args<'_>) -> Result<Reply<'static>, Error> {
     let bits = match args.at(2) {
         None => PASSWORD_BITS,
@@ -109,7 +109,7 @@ pub fn password(args: Args<'_>) -> Result<Reply<'static>, Error> {
     Ok(Reply::bulk_owned(text))
 }
 
-/// `ACL LOG`: the newest `count` of all cores' refusals, those that are alike as one.
+/// `ACL LOG`: the newest `count` denials of all cores, with similar ones merged.
 pub fn acl_log(
     all: impl Iterator<Item = AclLogEntry>,
     count: usize,
@@ -151,7 +151,7 @@ pub fn acl_log(
 /// `ACL DRYRUN name command arg ..`
 ///
 /// # Errors
-/// There is no such user or command, or it takes other arguments.
+/// An unknown user or command, or wrong arity.
 pub fn dry_run(users: &Users, args: Args<'_>) -> Result<Reply<'static>, Error> {
     let text = |at: usize| String::from_utf8_lossy(args.get(at)).into_owned();
     let Some(user) = users.get(args.get(2)) else {

@@ -1,4 +1,4 @@
-//! Typed access to the settings of a cluster, and what they must have in common.
+//! Typed accessors and validation for the cluster settings.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,18 +11,17 @@ use super::settings::Config;
 use super::table::Name;
 use super::value::Value;
 
-/// What a node that does not lead does with a command that only the leader can carry out.
+/// How a follower handles a command that needs the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerMode {
-    /// Has the leader carry it out, and answers itself.
+    /// Forwards it to the leader, and replies itself.
     Forward,
-    /// Answers `-MOVED` with the leader's address. Where none is known, as [`FollowerMode::Forward`]:
-    /// a cluster client that got an error instead would have to wait and to ask again by itself.
+    /// Replies `-MOVED` with the leader's address. Without a known leader it acts like [`FollowerMode::Forward`],
+    /// because an error would make a cluster client wait and retry.
     Redirect,
 }
 
-/// How many heartbeats at least fit into the shortest election time: one may be lost and another
-/// late without anybody standing for election.
+/// The minimum number of heartbeats per election timeout, so that one may be lost and another late without an election.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 
 /// Longest name of a zone.
@@ -36,20 +35,19 @@ impl Config {
         }
     }
 
-    /// Whether a leader that a quorum has answered lately may tell a read index without asking it
-    /// again. Right as long as the nodes' clocks run at nearly the same pace, and all have the same
-    /// times of election.
+    /// Whether a leader that recently heard from a quorum may issue a read index without another round trip. This is
+    /// safe if all clocks run at nearly the same rate and all nodes have the same election timeout.
     pub fn reads_by_lease(&self) -> bool {
         matches!(self.value(Name::ReadLease), Value::Flag(true))
     }
 
-    /// The nodes that start a cluster together, this one among them; empty when none were named.
+    /// The nodes that bootstrap a cluster together, including this one. Empty if not set.
     pub fn cluster_peers(&self) -> Vec<NodeAddress> {
         self.addresses(Name::ClusterPeers)
     }
 
-    /// How many of [`cluster_peers`](Config::cluster_peers) make the first voters: all of them,
-    /// unless said otherwise. 0 where none were named.
+    /// The number of initial voters: `expect`, or by default all of [`cluster_peers`](Config::cluster_peers). 0 if
+    /// neither is set.
     pub fn expected_peers(&self) -> usize {
         match self.show(Name::Expect).parse() {
             Ok(0) | Err(_) => self.cluster_peers().len(),
@@ -57,7 +55,7 @@ impl Config {
         }
     }
 
-    /// Members of a cluster that this node joins, to be asked in turn.
+    /// Members of the cluster to join, which are tried in order.
     pub fn join(&self) -> Vec<NodeAddress> {
         self.addresses(Name::Join)
     }
@@ -72,7 +70,7 @@ impl Config {
         self.show(Name::Groups).parse().unwrap_or(1)
     }
 
-    /// What finds other nodes, as words that `discovery` reads; empty: nothing does.
+    /// The `discover` arguments, parsed by `discovery`. Empty if discovery is off.
     pub fn discover(&self) -> &[String] {
         match self.value(Name::Discover) {
             Value::List(words) => words,
@@ -80,12 +78,12 @@ impl Config {
         }
     }
 
-    /// What the nodes of a cluster have in common and strangers have not; may be empty.
+    /// The shared secret that authenticates peers. May be empty.
     pub fn cluster_secret(&self) -> &str {
         self.secret(Name::ClusterSecret)
     }
 
-    /// What does as well while it is being changed; may be empty.
+    /// The previous secret, which is also accepted during a rotation. May be empty.
     pub fn old_cluster_secret(&self) -> &str {
         self.secret(Name::ClusterSecretOld)
     }
@@ -97,49 +95,47 @@ impl Config {
         }
     }
 
-    /// Whether nodes of other machines are taken though nothing tells them from strangers.
+    /// Whether peers on other machines are accepted without authentication (`cluster-insecure`).
     pub fn takes_any_node(&self) -> bool {
         matches!(self.value(Name::ClusterInsecure), Value::Flag(true))
     }
 
-    /// How often a leader tells its followers that it is there.
+    /// The leader's heartbeat interval.
     pub fn cluster_heartbeat(&self) -> Duration {
         self.milliseconds(Name::ClusterHeartbeatMs)
     }
 
-    /// The shortest time without a leader after which a follower stands for election.
+    /// The minimum election timeout.
     pub fn cluster_election(&self) -> Duration {
         self.milliseconds(Name::ClusterElectionMs)
     }
 
-    /// The longest one, half as much again, which is also how long a follower counts on its leader:
-    /// a leader that dies is replaced after the longest plus one between both, 0.75 to 0.9 s at the
-    /// default.
+    /// The maximum election timeout, 1.5 times the minimum, which is also the leader lease. A dead leader is replaced
+    /// after the lease plus one random timeout: 0.75 to 0.9 s by default.
     pub fn cluster_election_max(&self) -> Duration {
         self.cluster_election() * 3 / 2
     }
 
-    /// The entry whose scripts do nothing: what an operator says where one ends the process each time
-    /// the log is replayed. 0: none.
+    /// The log index of an entry whose scripts are skipped, or 0. An operator sets it if a script crashes the process
+    /// on every replay.
     pub fn skip_scripts_of_entry(&self) -> u64 {
         self.int(Name::SkipScriptsOfEntry) as u64
     }
 
-    /// Whether this node votes though it may have lost what it had acknowledged: what an operator
-    /// says when all machines of a cluster crashed, and nobody is left to catch up with.
+    /// Whether this node votes although it may have lost acknowledged entries. An operator sets it after all machines
+    /// crashed and no node is left to catch up from.
     pub fn votes_after_loss(&self) -> bool {
         matches!(self.value(Name::ClusterVoteAfterLoss), Value::Flag(true))
     }
 
-    /// The files by which nodes encrypt what they say to each other: certificate, private key,
-    /// authorities. `None`: in the clear.
+    /// The certificate, private key and CA files for TLS between nodes. `None` if it is off.
     pub fn cluster_certificates(&self) -> Option<[PathBuf; 3]> {
         let names = [Name::TlsCertFile, Name::TlsKeyFile, Name::TlsCaCertFile];
         let is_on = matches!(self.value(Name::TlsCluster), Value::Flag(true));
         is_on.then(|| names.map(|name| self.show(name).into()))
     }
 
-    /// Where this node is reached, where it says so itself.
+    /// The address that this node advertises, if configured.
     pub fn announce_address(&self) -> Option<NodeAddress> {
         self.addresses(Name::AnnounceAddress).pop()
     }
@@ -153,7 +149,7 @@ impl Config {
         has(["*", "0.0.0.0"]) && has(["::*", "::"])
     }
 
-    /// What this node's machine fails together with; may be empty.
+    /// This node's failure domain. May be empty.
     pub fn zone(&self) -> String {
         self.show(Name::Zone)
     }
@@ -163,8 +159,7 @@ impl Config {
         matches!(self.value(Name::Witness), Value::Flag(true))
     }
 
-    /// Where this node listens for its peers; `None` where it was not given and there is no client
-    /// port, or none that leaves room for it.
+    /// The port for peers. `None` if it is not set and the client port is absent or too high for the default.
     pub fn peer_port(&self) -> Option<u16> {
         match self.show(Name::PeerPort).parse() {
             Ok(0) | Err(_) if self.client_port() == 0 => None,
@@ -204,10 +199,10 @@ impl Config {
         Ok(())
     }
 
-    /// Whether the settings of a cluster go together.
+    /// Checks that the cluster settings are consistent.
     ///
     /// # Errors
-    /// Which do not, and what to do.
+    /// A message that names the conflict and its fix.
     pub(super) fn check_cluster(&self) -> Result<(), String> {
         let peers = self.cluster_peers();
         let expected = self.expected_peers();
@@ -287,10 +282,10 @@ impl Config {
     }
 }
 
-/// Node addresses from words and from lists with commas, each once, as they are written out.
+/// Parses words and comma-separated lists into normalized node addresses.
 ///
 /// # Errors
-/// Which word is none, or comes twice.
+/// An invalid or duplicate address.
 pub(super) fn read_addresses(words: &[String]) -> Result<Vec<String>, String> {
     let is_address = |text: &str| text.is_empty() || text.parse::<NodeAddress>().is_ok();
     let is_valid = |word: &String| word.split(',').map(str::trim).all(is_address);

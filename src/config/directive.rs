@@ -1,21 +1,21 @@
-//! What the table says of a directive.
+//! The metadata of a configuration directive.
 
 use super::table::Name;
 
-/// How the words behind a directive's name are read.
+/// The type of a directive's value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
-    /// A whole number, both ends included.
+    /// An integer in an inclusive range.
     Int {
         min: i64,
         max: i64,
     },
-    /// Bytes, with an optional unit, both ends included.
+    /// A byte size with an optional unit, in an inclusive range.
     Memory {
         min: i64,
         max: i64,
     },
-    /// Bytes, or a share of the memory that there is: `5%`.
+    /// A byte size, or a percentage of the available memory such as `5%`.
     MemoryShare,
     /// `yes` or `no`.
     Flag,
@@ -25,17 +25,17 @@ pub(super) enum Kind {
     Text,
     /// Any words.
     List,
-    /// The same on several lines, each of which counts.
+    /// Like `List`, but the directive may repeat and every line is kept.
     Lines,
-    /// Node addresses, at most so many, by blanks or commas.
+    /// Up to this many node addresses, separated by spaces or commas.
     Addresses(usize),
-    /// Numbers of databases.
+    /// Database numbers.
     Databases,
     /// CPU numbers and ranges, `0-3,8`.
     CoreList,
     /// Permissions of a file, in octal digits.
     Permissions,
-    /// Redis' `save`: checked, and let go.
+    /// Redis' `save`: validated, then ignored.
     SavePoints,
     Durability,
     Consistency,
@@ -44,35 +44,34 @@ pub(super) enum Kind {
     KeyspaceEvents,
 }
 
-/// When a value takes effect, and which values can.
+/// When a value takes effect, and which values are allowed.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Effect {
     /// `CONFIG SET` changes it in the running node.
     Live,
     /// Read when the node starts.
     Start,
-    /// All nodes share it: the catalog has its value, `CONFIG SET` changes it there, and lines of a
-    /// file are what a node has to say to that ([`Config::lines_for_all`](super::Config)).
+    /// Cluster-wide: the catalog holds the value and `CONFIG SET` changes it there. A node's file only proposes a value
+    /// ([`Config::lines_for_all`](super::Config)).
     Cluster,
-    /// It says something of the users, who belong to the whole cluster: `CONFIG SET` changes the catalog, and
-    /// nobody is shown it.
+    /// Affects ACL users, which are cluster-wide: `CONFIG SET` changes the catalog, and the value is never shown.
     Users,
-    /// Nothing but the default is possible, for this reason: another value is refused.
+    /// Only the default is supported. Any other value is rejected with this reason.
     Only(&'static str),
-    /// The default, whatever a file says, for this reason: what is asked for is less, or not worth
-    /// a node that does not start.
+    /// The default applies whatever a file sets, for this reason. Used if the other values are weaker, or do not
+    /// justify a failed start.
     Fixed(&'static str),
-    /// Taken from Redis' files and shown; changes nothing, for this reason.
+    /// Accepted and shown for compatibility with Redis, but without effect for this reason.
     Ignored(&'static str),
 }
 
 /// One directive.
 #[derive(Debug)]
 pub(super) struct Directive {
-    /// What the program calls it; `None` for those of Redis that it never asks for.
+    /// The identifier used in code. `None` for Redis directives that are never read.
     pub id: Option<Name>,
     pub name: &'static str,
-    /// As it would stand in a file.
+    /// In configuration file syntax.
     pub default: &'static str,
     pub kind: Kind,
     pub effect: Effect,
@@ -81,7 +80,7 @@ pub(super) struct Directive {
 }
 
 impl Directive {
-    /// Whether several words may stand behind the name.
+    /// Whether the directive takes several arguments.
     pub fn takes_many(&self) -> bool {
         matches!(
             self.kind,
@@ -95,7 +94,7 @@ impl Directive {
         )
     }
 
-    /// What may stand behind the name, for `--help`.
+    /// The accepted values, for `--help`.
     pub fn range(&self) -> String {
         match self.kind {
             Kind::Int { min, max } if max == i64::MAX => format!("{min}.."),

@@ -1,27 +1,27 @@
-//! What goes when memory is full: `maxmemory-policy` and what belongs to it.
+//! Eviction settings: `maxmemory-policy` and its parameters.
 
-/// How keys are chosen that make room.
+/// How keys are chosen for eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction {
-    /// `None`: no key goes, and what needs room is refused.
+    /// `None` is `noeviction`: writes that need memory are rejected.
     pub policy: Option<Policy>,
-    /// How many keys are looked at for each that goes.
+    /// Keys sampled per eviction.
     pub samples: u32,
-    /// The higher, the more accesses it takes to raise the counter of a key (LFU).
+    /// The higher this is, the more accesses it takes to increment a key's LFU counter.
     pub lfu_log_factor: u32,
-    /// Minutes after which such a counter falls by one; 0: it never does.
+    /// Minutes per decrement of an LFU counter. 0 disables decay.
     pub lfu_decay_minutes: u32,
 }
 
 /// One of Redis' policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// Only keys with an expiry go.
+    /// Only keys with an expiry are evicted.
     pub volatile: bool,
     pub order: EvictionOrder,
 }
 
-/// Which keys go first.
+/// Which keys are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EvictionOrder {
     LeastRecentlyUsed,
@@ -59,7 +59,7 @@ const NAMED: [(&str, Option<Policy>); 8] = [
     ("noeviction", None),
 ];
 
-/// Their names, as Redis lists them.
+/// The policy names, in Redis' order.
 pub(super) const POLICIES: &[&str] = &{
     let mut names = [""; NAMED.len()];
     let mut at = 0;
@@ -88,7 +88,7 @@ impl Eviction {
         found.map_or("noeviction", |(name, _)| name)
     }
 
-    /// Takes the policy of this name. False where there is none.
+    /// Sets the policy by name. Returns false if the name is unknown.
     pub fn set_policy(&mut self, name: &str) -> bool {
         let found = NAMED.iter().find(|(known, _)| *known == name);
         found.inspect(|(_, policy)| self.policy = *policy).is_some()

@@ -1,4 +1,4 @@
-//! Lines of configuration, from files, standard input and the command line.
+//! Parses configuration lines from files, standard input and the command line.
 
 use std::collections::HashMap;
 use std::fs;
@@ -14,17 +14,17 @@ use super::table::{DirectiveIndex, Name};
 use super::value::Value;
 use super::{ignored, modules, words};
 
-/// Gives a command another name, or none: `rename-command`. Settings know no commands. An error
-/// says why not.
+/// The callback for `rename-command`, since this module does not know the command table. Its error is the reason for
+/// rejecting the line.
 pub type Rename = fn(&str, &str) -> Result<(), String>;
 
-/// Applies lines to settings, and gathers what is wrong with any of them.
+/// Applies lines to a `Config`, and collects all errors.
 pub(super) struct Reader {
     pub config: Config,
     rename: Rename,
-    /// Place and reason of each line that was refused.
+    /// The location and reason of each rejected line.
     errors: Vec<String>,
-    /// Files include each other: nothing further is read.
+    /// An include cycle was found, so reading stops.
     is_circular: bool,
     users: Vec<UserLine>,
 }
@@ -37,7 +37,7 @@ struct UserLine {
     words: Vec<Vec<u8>>,
 }
 
-/// The byte order mark that editors of other systems write.
+/// The UTF-8 byte order mark, which some editors write.
 pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 impl Reader {
@@ -51,10 +51,10 @@ impl Reader {
         }
     }
 
-    /// The settings, where every line was right.
+    /// Returns the settings if every line was valid.
     ///
     /// # Errors
-    /// Everything that was refused, a line each.
+    /// The rejected lines, one per line of the message.
     pub fn finish(mut self) -> Result<Config, Fatal> {
         self.resolve_users();
         match self.errors.as_slice() {
@@ -97,7 +97,7 @@ impl Reader {
 
     fn read_line(&mut self, line: &[u8], location: &str, depth: usize) {
         let Some(words) = words::split_bytes(line) else {
-            // Not the line itself: it may hold a secret.
+            // Do not quote the whole line: it may hold a secret.
             let line = words::to_text(line);
             let reason = format!("unbalanced quotes after '{}'", name_prefix(&line));
             return self.reject(location, &reason);
@@ -130,7 +130,7 @@ impl Reader {
         }
     }
 
-    /// Sets one directive; `location` says where it stood.
+    /// Sets one directive. `location` is used in errors.
     pub fn apply(&mut self, name: &str, values: &[String], location: &str) {
         match name.eq_ignore_ascii_case(Name::User.as_str()) {
             true => self.add_user(values.iter().cloned().map(Vec::from).collect(), location, 0),
@@ -151,8 +151,8 @@ impl Reader {
         }
     }
 
-    /// Of the lines that name one user, keeps those of the lowest rank. `CONFIG REWRITE` writes every user into
-    /// the main file, also those of included files and of the command line.
+    /// Keeps only each user's lines of the lowest rank, because `CONFIG REWRITE` writes every user into the main file,
+    /// including those from included files and the command line.
     fn resolve_users(&mut self) {
         let mut lowest: HashMap<&[u8], usize> = HashMap::new();
         for user in &self.users {
@@ -276,15 +276,14 @@ impl Reader {
     }
 }
 
-/// What stands in a directive's place, up to where it is no name any more: somebody may have
-/// written a secret right behind it.
+/// The leading characters of `word` that can be a directive name. The rest may be a secret.
 fn name_prefix(word: &str) -> &str {
     let in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     word.split(|c| !in_name(c)).next().unwrap_or_default()
 }
 
-/// The files that a path names: itself, or those that the pattern in its last part matches, in
-/// order (none may).
+/// Expands a glob in the last path component to a sorted, possibly empty list of files. Any other path is returned
+/// unchanged.
 fn expand(path: &str) -> Vec<PathBuf> {
     let path = Path::new(path);
     let pattern = path.file_name().and_then(|name| name.to_str());
@@ -312,7 +311,7 @@ fn expand(path: &str) -> Vec<PathBuf> {
     found
 }
 
-/// What to say about an unknown name: the nearest known one, when one is near.
+/// The hint for an unknown directive: the closest known name, if it is close enough.
 fn suggestion(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     DirectiveIndex::all()
@@ -326,7 +325,7 @@ fn suggestion(name: &str) -> String {
         )
 }
 
-/// Levenshtein's distance: how many bytes to add, drop or change.
+/// The Levenshtein distance in bytes.
 fn distance(a: &str, b: &str) -> usize {
     let b = b.as_bytes();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -344,7 +343,7 @@ fn distance(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 impl Config {
-    /// Applies lines that need no other file, as those of a file.
+    /// Applies `text` as if it were a file.
     pub(super) fn read_text(&mut self, text: &str) -> Result<(), Fatal> {
         let mut reader = Reader::new(|_, _| Ok(()));
         reader.config = self.clone();

@@ -19,7 +19,7 @@ The file has one `directive value ..` per line, like redis.conf; - reads more fr
 * marks directives that CONFIG SET can change at runtime.
 Put secrets in the file or on standard input: `ps` shows the command line to all users.";
 
-/// Options that are no directives: short name, name and help.
+/// Options that are not directives: short name, name and help.
 pub const FLAGS: [(Option<char>, &str, &str); 6] = [
     (Some('h'), "--help", "Print this help"),
     (Some('v'), "--version", "Print the version"),
@@ -63,7 +63,7 @@ const UNLISTED: [(&str, &str, &str); 2] = [
 pub struct Entry {
     pub name: &'static str,
     pub section: &'static str,
-    /// What may follow the name.
+    /// The accepted values.
     pub range: String,
     /// The values, if they are few.
     pub choices: Vec<&'static str>,
@@ -75,12 +75,12 @@ pub struct Entry {
     pub description: String,
 }
 
-/// The answer to `--version`.
+/// The output of `--version`.
 pub fn version() -> String {
     format!("quorate {VERSION}\n")
 }
 
-/// The answer to `--help`: the usage, the lines of `tools`, then every directive with range and default.
+/// The output of `--help`: the usage, the lines of `tools`, then every directive with range and default.
 pub fn text(tools: &str) -> String {
     let mut out = format!("quorate {VERSION}: {SUMMARY}\n\nUsage: {USAGE}\n\n");
     if !tools.is_empty() {

@@ -1,4 +1,4 @@
-//! Redis' directives that change nothing here: taken and shown, so that its files and tools work.
+//! Redis directives that have no effect here. They are accepted and shown, so that Redis' files and tools work.
 //!
 //! The defaults are Redis 7.2's, or those of Redis 8.8 or Valkey 9.1 for later directives.
 
@@ -65,7 +65,7 @@ const fn ignored(
     }
 }
 
-/// In groups of one reason.
+/// Grouped by reason.
 #[rustfmt::skip]
 pub(super) const IGNORED: &[Directive] = &[
     ignored("tls-prefer-server-ciphers", "no", Flag, CLIENT_TLS),
@@ -240,7 +240,7 @@ pub(super) const IGNORED: &[Directive] = &[
     ignored("watchdog-period", "0", NUMBER, OTHER),
 ];
 
-/// Other names of directives, each with the one that is used here. Both are shown, as in Redis.
+/// Pairs of an alias and its canonical name. Both are shown, as in Redis.
 pub(super) const ALIASES: &[(&str, &str)] = &[
     ("slave-serve-stale-data", "replica-serve-stale-data"),
     ("slave-read-only", "replica-read-only"),
@@ -278,7 +278,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("lua-time-limit", "busy-reply-threshold"),
 ];
 
-/// Directives of older versions that Redis itself takes and forgets, or had for a while.
+/// Obsolete directives that Redis ignores or has removed.
 const RETIRED: &[&str] = &[
     "events-per-io-thread",
     "gopher-enabled",
@@ -287,7 +287,7 @@ const RETIRED: &[&str] = &[
     "lua-replicate-commands",
 ];
 
-/// The present name of a directive that `name`, in any case, is an older name of.
+/// The canonical name for an alias, ignoring case.
 pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
     ALIASES
         .iter()
@@ -295,7 +295,7 @@ pub(super) fn canonical_name(name: &str) -> Option<&'static str> {
         .map(|(_, canonical)| *canonical)
 }
 
-/// Whether only older versions of Redis have a directive of this name, in any case.
+/// Whether `name` is an obsolete Redis directive, ignoring case.
 pub(super) fn is_retired(name: &str) -> bool {
     RETIRED.iter().any(|old| old.eq_ignore_ascii_case(name))
 }

@@ -1,4 +1,4 @@
-//! `notify-keyspace-events`: which changes of keys are told, by Redis' letters.
+//! `notify-keyspace-events`: the enabled event classes, by Redis' letters.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,15 +25,15 @@ pub enum EventClass {
     Evicted = 1 << 7,
     /// `t`
     Stream = 1 << 8,
-    /// `d`: of modules, which there are none of.
+    /// `d`: module events, which never occur here.
     Module = 1 << 9,
-    /// `n`: a key that was not there.
+    /// `n`: a key was created.
     New = 1 << 10,
-    /// `K`: told to the key's own channel.
+    /// `K`: publish on the `__keyspace@` channels.
     Keyspace = 1 << 11,
-    /// `E`: told to the event's own channel.
+    /// `E`: publish on the `__keyevent@` channels.
     Keyevent = 1 << 12,
-    /// `m`: a read of a key that is not there.
+    /// `m`: a read missed.
     Miss = 1 << 13,
 }
 
@@ -65,7 +65,7 @@ impl EventClass {
 /// Letters of Redis 8 for events that are not sent here.
 pub(super) const UNSUPPORTED_CLASSES: [char; 6] = ['o', 'c', 'S', 'T', 'I', 'V'];
 
-/// What `A` stands for: the first ten.
+/// The alias `A`: the first ten classes.
 const ALL: u16 = EventClass::New as u16 - 1;
 
 /// A set of classes.

@@ -19,7 +19,7 @@ pub enum Durability {
 impl Durability {
     pub const NAMES: [&'static str; 4] = ["low", "medium", "high", "all"];
 
-    /// The level of this name, in any case.
+    /// Parses a level's name, ignoring case.
     pub fn parse(word: &str) -> Option<Durability> {
         use Durability::{All, High, Low, Medium};
         [Low, Medium, High, All]
@@ -47,14 +47,14 @@ impl fmt::Display for Durability {
     }
 }
 
-/// How fresh what a read sees must be.
+/// How fresh the data that a read returns must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Consistency {
-    /// What this node has, at once.
+    /// This node's state, without waiting.
     Stale,
-    /// What this node has, when it is no older than so many milliseconds.
+    /// This node's state, if it is at most this many milliseconds old.
     Bounded(u32),
-    /// The leader's state, without asking whether it still leads.
+    /// The leader's state, without confirming that it is still the leader.
     Leader,
     /// Every write acknowledged before the read began is seen.
     #[default]
@@ -62,10 +62,10 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// What `parse` takes, for messages.
+    /// The forms that `parse` accepts, for messages.
     pub const NAMES: [&'static str; 4] = ["stale", "bounded <ms>", "leader", "linearizable"];
 
-    /// The level that these words name, in any case: one word, or `bounded` and milliseconds.
+    /// Parses a level, ignoring case: one word, or `bounded` and milliseconds.
     ///
     /// Aliases: `eventual` and `low` = stale, `medium` = leader, `strong` and `high` =
     /// linearizable.

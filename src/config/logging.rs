@@ -1,8 +1,8 @@
-//! Lines for people, through `tracing`: to standard error or to `logfile`.
+//! Sets up logging through `tracing`, to standard error or to `logfile`.
 //!
-//! Redis' four levels are tracing's trace, debug, info and warn. Other crates' lines are taken
-//! from warnings on, and at `debug` from theirs on; those of openraft only there. The variable
-//! `QUORATE_LOG`, in the syntax of `tracing-subscriber`'s `Targets`, overrides all of it.
+//! Redis' four levels map to tracing's trace, debug, info and warn. Other crates log warnings and above, and openraft
+//! nothing, except with `loglevel debug`, which enables their debug level. The variable `QUORATE_LOG`, in the syntax of
+//! `tracing-subscriber`'s `Targets`, overrides all of this.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -25,17 +25,17 @@ use super::typed::LogLevel;
 
 const VARIABLE: &str = "QUORATE_LOG";
 
-/// The process' log: there is one, as its `tracing` subscriber.
+/// The handle of the process-wide `tracing` subscriber.
 static GLOBAL: OnceLock<Logging> = OnceLock::new();
 
-/// The installed log, to change its level.
+/// A handle to the installed logger, for changing its level.
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
     overridden: bool,
 }
 
 impl Logging {
-    /// Installs the process' log. Once, before anything worth a line.
+    /// Installs the process-wide logger. Call it once, before anything is logged.
     ///
     /// # Errors
     /// When `logfile` cannot be opened or a log is installed already.
@@ -80,23 +80,23 @@ impl Logging {
         })
     }
 
-    /// Keeps the handle for the life of the process, so that [`Logging::set_global_level`] finds it.
+    /// Stores the handle for [`Logging::set_global_level`].
     pub fn make_global(self) {
-        // A second one is dropped: the first goes on.
+        // If a handle is already stored, it stays.
         let _ = GLOBAL.set(self);
     }
 
-    /// Changes the level of the log that was kept, if one was.
+    /// Changes the level of the global logger, if there is one.
     pub fn set_global_level(level: LogLevel) {
         if let Some(logging) = GLOBAL.get() {
             logging.set_level(level);
         }
     }
 
-    /// Follows `CONFIG SET loglevel`, unless the environment decides.
+    /// Applies `CONFIG SET loglevel`, unless `QUORATE_LOG` is set.
     pub fn set_level(&self, level: LogLevel) {
         if !self.overridden {
-            // Fails only when the log is gone, and then nothing is written anyway.
+            // Fails only if the subscriber was dropped, and then nothing is logged anyway.
             let _ = filter_of(level)
                 .parse()
                 .map(|filter: Targets| self.filter.reload(filter));
@@ -121,9 +121,8 @@ impl<W: Write> Write for OneLine<W> {
     }
 }
 
-/// A file that goes by its name: where logrotate has moved it, the next line begins a new one.
-/// Where logrotate empties it instead (`copytruncate`), the next line is its first, as every line
-/// is appended.
+/// A log file that supports logrotate: it is reopened after a rename, and opened in append mode so that `copytruncate`
+/// works too.
 struct LogFile {
     path: PathBuf,
     file: File,
@@ -141,10 +140,10 @@ impl LogFile {
 }
 
 impl Write for LogFile {
-    /// Called once for each line. Looking at the name costs less than the write does.
+    /// Called once per line. The `stat` costs less than the write.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let is_current = fs::metadata(&self.path).is_ok_and(|found| id(&found) == self.id);
-        // Where there can be no new one, the old one goes on.
+        // If reopening fails, keep writing to the old file.
         if !is_current && let Ok(reopened) = LogFile::open(&self.path) {
             *self = reopened;
         }
@@ -162,10 +161,10 @@ fn id(metadata: &Metadata) -> (u64, u64) {
 
 fn filter_of(level: LogLevel) -> &'static str {
     match level {
-        // The HTTP client logs the S3 endpoint with its login.
+        // The HTTP client would log the S3 endpoint with its credentials.
         LogLevel::Debug => "debug,quorate=trace,hyper_util=warn,reqwest=warn",
-        // openraft calls a stop, a full disk and a node that has begun anew an error, many times over. What an
-        // operator has to know of them is said by the node.
+        // openraft repeatedly logs a shutdown, a full disk or a reset node as errors. The node itself logs what an
+        // operator needs to know.
         LogLevel::Verbose => "warn,openraft=off,quorate=debug",
         LogLevel::Notice => "warn,openraft=off,quorate=info",
         LogLevel::Warning => "warn,openraft=off,quorate=warn",

@@ -1,15 +1,15 @@
-//! Settings: Redis' configuration syntax, read at the start, changed and shown while running.
+//! Settings in Redis' configuration syntax: parsed at startup, and shown and changed at runtime.
 //!
 //! Invariants
 //! - The table of directives (`table.rs`) is the one source: defaults, ranges, `--help`,
 //!   `CONFIG GET|SET|REWRITE` and the typed accessors of [`Config`] read it.
-//! - A setting is what it says: what cannot be had is refused with the reason, and what has no
-//!   effect is noted at the start. Redis' directives without effect show what the file said.
+//! - No setting is silently ignored: an unsupported value is rejected with a reason, and one without effect is logged
+//!   at startup. Ignored Redis directives still show their configured value.
 //! - No message and no reply holds a secret (`redact.rs`).
-//! - `Config` is plain data and knows no node: whoever changes it spreads the change.
+//! - `Config` is plain data, independent of the node: the caller that changes it must propagate the change.
 //!
-//! A value comes from the default, then the file (and what it includes), then standard input,
-//! then the command line; the last one counts.
+//! Values are applied in this order, and the last wins: the default, the file with its includes, standard input, the
+//! command line.
 //!
 //! Not done here: resolving `cores` against the machine (`main`), acting on a change (`node/`).
 

@@ -9,13 +9,13 @@ use super::value::{format_memory, parse_memory};
 pub struct OutputLimit {
     /// Bytes at which the client is closed at once.
     pub hard_bytes: u64,
-    /// Bytes at which it is closed when it stays above them for `soft_seconds`.
+    /// Bytes above which the client is closed after `soft_seconds`.
     pub soft_bytes: u64,
     pub soft_seconds: u64,
 }
 
 impl OutputLimit {
-    /// Whether a client with so many unread bytes is closed at once.
+    /// Whether this many unread bytes exceed the hard limit.
     #[inline]
     pub fn is_exceeded(&self, bytes: usize) -> bool {
         self.hard_bytes > 0 && bytes as u64 > self.hard_bytes
@@ -26,7 +26,7 @@ impl OutputLimit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OutputLimits {
     pub normal: OutputLimit,
-    /// Replicas of Redis that follow this node.
+    /// For Redis replicas of this node.
     pub replica: OutputLimit,
     pub pubsub: OutputLimit,
 }
@@ -36,10 +36,10 @@ const COUNT: &str = "Wrong number of arguments in buffer limit configuration.";
 const NUMBER: &str = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
 
 impl OutputLimits {
-    /// These limits with those that `words` name changed: groups of class, hard, soft, seconds.
+    /// Returns these limits updated from `words`, which are groups of class, hard, soft and seconds.
     ///
     /// # Errors
-    /// Redis' text for what is wrong; nothing is changed then.
+    /// Invalid arguments, with Redis' message. Nothing is changed then.
     pub fn with(mut self, words: &[String]) -> Result<OutputLimits, String> {
         if words.is_empty() || !words.len().is_multiple_of(4) {
             return Err(COUNT.into());

@@ -83,7 +83,7 @@ fn without_query(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// A refused configuration line, for its error message. It ends where a secret may begin.
+/// Formats a rejected configuration line for its error message, truncated where a secret may start.
 pub(super) fn line(name: &str, values: &[String]) -> String {
     let mut line = name.to_string();
     // A renamed command is protected by its new name.
@@ -97,7 +97,7 @@ pub(super) fn line(name: &str, values: &[String]) -> String {
     line
 }
 
-/// Whether a word is a URL, or names a secret directive: a missing newline or dash makes that a value.
+/// Whether a word is a URL or names a secret directive, which a missing newline or dash can turn into a value.
 pub(super) fn may_start_secret(word: &str) -> bool {
     let mut names = word.split([' ', '=']);
     word.contains("://")
@@ -105,7 +105,7 @@ pub(super) fn may_start_secret(word: &str) -> bool {
         || names.any(|name| is_secret(name.trim_start_matches('-').as_bytes()))
 }
 
-/// A message without the passwords that it quotes from `args`: those in URLs, and those of misplaced options.
+/// Redacts the passwords that `message` quotes from `args`: those in URLs, and those of misplaced options.
 pub fn redact_arguments(message: &str, args: &[String]) -> String {
     let mut message = message.to_string();
     // A password is replaced only with its context, as it may be as short as a letter.

@@ -22,7 +22,7 @@ const URLS: &[&str] = &[
     "me:s3cret://s3cret@host:6379",
 ];
 
-/// Free-text directives that are known to hold no secret. A new one belongs here or into a list of `redact.rs`.
+/// Free-text directives that are known to hold no secret. Add a new one here or to a list in `redact.rs`.
 const PUBLIC: &str = "\
     bind unixsocket unixsocketgroup tls-cert-file tls-key-file tls-ca-cert-file tls-ca-cert-dir tls-protocols \
     tls-ciphers tls-ciphersuites http-bind aclfile dir sentinel-master-name zone logfile pidfile replicaof \
@@ -41,7 +41,7 @@ fn names() -> impl Iterator<Item = &'static str> {
         .chain(aliases)
 }
 
-/// Everything that reading a line, and setting it at runtime, shows to anybody.
+/// All user-visible output of parsing a directive and of setting it at runtime.
 fn outputs(name: &str, value: &str) -> String {
     let mut config = Config::default();
     let set = config.clone().set(&[(name, value)]).err();

@@ -72,7 +72,7 @@ fn values(directive: &Directive) -> String {
     }
 }
 
-/// Why a directive changes nothing, if so.
+/// The reason why a directive has no effect; `None` if it has one.
 fn reason(directive: &Directive) -> Option<String> {
     match directive.effect {
         Effect::Only(explanation) => Some(format!("Other values are refused: {explanation}.")),

@@ -1,4 +1,4 @@
-//! What `CONFIG REWRITE` writes reads back, and so do the files of Redis and Valkey.
+//! Tests that the output of `CONFIG REWRITE` and the configuration files of Redis and Valkey parse correctly.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,7 +14,7 @@ fn read(text: &[u8]) -> Result<Config, String> {
     reader.finish().map_err(|error| error.to_string())
 }
 
-/// Any bytes, with many that mean something in a file.
+/// Random bytes, biased towards characters that are special in a configuration file.
 fn arbitrary(random: &mut StdRng) -> Vec<u8> {
     let special: Vec<&str> =
         " |\n|\r|\t|\"|'|\\|#|\\x41|\0|\x0b|ü|\u{85}|\u{a0}|\u{2028}|\u{fffd}|\u{feff}|a"

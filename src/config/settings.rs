@@ -13,31 +13,31 @@ use super::table::{DIRECTIVES, DirectiveIndex, Name, defaults};
 use super::value::Value;
 use super::words;
 
-/// Every setting of a node. Plain data: each core keeps a copy, and the node spreads changes.
+/// All settings of a node. Each core keeps a copy, and the node broadcasts changes.
 #[derive(Clone, PartialEq)]
 pub struct Config {
-    /// By [`DirectiveIndex`].
+    /// Indexed by [`DirectiveIndex`].
     values: Vec<Value>,
-    /// The file that it was read from, absolute; what `CONFIG REWRITE` writes.
+    /// Absolute path of the configuration file, which `CONFIG REWRITE` writes.
     file: Option<PathBuf>,
-    /// Settings that were taken and do not do what they say, with the reason.
+    /// See [`Config::notices`].
     notices: Vec<String>,
     /// See [`Config::lines_for_all`].
     cluster_lines: Vec<(String, String)>,
 }
 
-/// What a `CONFIG SET` comes to: one of the three is there.
+/// The effects of a `CONFIG SET`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Changes {
-    /// The node's settings that it changed, each once.
+    /// The node-local settings that changed, without duplicates.
     pub local: Vec<Name>,
-    /// Settings of the whole cluster that it asks for, with their values: for the catalog.
+    /// The requested cluster-wide settings and their values, to be written to the catalog.
     pub cluster_wide: Vec<(String, String)>,
-    /// The password that the default user is to have; empty: it is to need none.
+    /// The default user's new password; empty means that none is required.
     pub password: Option<String>,
 }
 
-/// Why a `CONFIG SET` changed nothing, in Redis' words without the code.
+/// The reason why a `CONFIG SET` failed. Displays as Redis' message without the error code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetError {
     Unknown(String),
@@ -61,7 +61,7 @@ impl fmt::Display for SetError {
 
 impl std::error::Error for SetError {}
 
-/// They name files: whoever sets one has it read again, though the name may be the same.
+/// Setting one of these reloads the TLS files, even if the value is unchanged.
 const RELOAD_ON_SET: [Name; 5] = [
     Name::TlsCertFile,
     Name::TlsKeyFile,
@@ -89,10 +89,10 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Sets one directive from the words behind its name, as a line of a file does.
+    /// Sets one directive from the words after its name, as a line of a file does.
     ///
     /// # Errors
-    /// What is wrong; nothing is changed then.
+    /// Describes the invalid value. Nothing is changed then.
     pub(super) fn assign(&mut self, index: DirectiveIndex, words: &[String]) -> Result<(), String> {
         let directive = index.directive();
         let current = &self.values[index.as_usize()];
@@ -129,20 +129,20 @@ impl Config {
         Ok(())
     }
 
-    /// Remembers what the start is to say of a setting, once.
+    /// Records a notice for the startup log, unless it is a duplicate.
     pub(super) fn add_notice(&mut self, notice: String) {
         if !self.notices.contains(&notice) {
             self.notices.push(notice);
         }
     }
 
-    /// What the file and the command line say of settings that belong to the whole cluster, as
-    /// `CONFIG GET` would show it. They do not change what this holds, see [`Config::follow`].
+    /// The cluster-wide settings given in the file and on the command line, formatted as by `CONFIG GET`. They take
+    /// effect only through the catalog: see [`Config::follow`].
     pub fn lines_for_all(&self) -> &[(String, String)] {
         &self.cluster_lines
     }
 
-    /// Takes over the settings of the whole cluster, as the catalog has them.
+    /// Applies the catalog's values of the cluster-wide settings.
     pub fn follow<'s>(&mut self, settings: impl Iterator<Item = (&'s str, String)>) {
         for (name, text) in settings {
             if let Some(index) = DirectiveIndex::find(name)
@@ -155,24 +155,24 @@ impl Config {
         }
     }
 
-    /// `appendfsync` is another name of `durability`: it has no value of its own.
+    /// `appendfsync` is an alias of `durability` and stores no separate value.
     fn set_appendfsync(&mut self, value: &Value) {
         let current = self.durability();
         let level = match value.format().as_str() {
-            // `all` is `always` and more.
+            // `all` already satisfies `always`.
             "always" => current.max(Durability::High),
             "everysec" => Durability::Medium,
             _ => Durability::Low,
         };
         self.values[Name::Durability as usize] = Value::Durability(level);
         if level < Durability::High {
-            // A file made for Redis says so by default; nobody may lose a promise unnoticed.
+            // Redis' default file has such a line. Durability must not be lowered silently.
             let notice = format!("appendfsync {} means durability {level}", value.format());
             self.add_notice(notice);
         }
     }
 
-    /// The value of one directive, as `CONFIG GET` shows it where it is no secret.
+    /// Formats one directive's value as `CONFIG GET` does, but without redacting secrets.
     pub fn show(&self, name: Name) -> String {
         self.format_value(name.into())
     }
@@ -197,10 +197,10 @@ impl Config {
         }
     }
 
-    /// Names and values of the directives that match a glob pattern, in any case (`CONFIG GET`);
-    /// older names are shown beside the present ones, as in Redis. A secret is an empty text.
+    /// Returns the names and values of the directives and aliases that match a case-insensitive glob pattern (`CONFIG
+    /// GET`). Secrets are returned as empty strings.
     pub fn get(&self, pattern: &str) -> Vec<(String, String)> {
-        // One that is too long is the name of nothing.
+        // A pattern that is too long matches nothing.
         let pattern = glob::Pattern::new(pattern.as_bytes(), true);
         let matches = |name| pattern.as_ref().is_ok_and(|one| one.matches_name(name));
         let canonical = DirectiveIndex::all().map(|index| (index.directive().name, index));
@@ -228,12 +228,11 @@ impl Config {
         found
     }
 
-    /// Changes the running node's settings (`CONFIG SET`): all of them, or none. What cannot change
-    /// while it runs, or changes nothing, is taken at the value that it has: tools write back what
-    /// they read.
+    /// Changes the running node's settings atomically (`CONFIG SET`). Immutable and ignored directives accept their
+    /// current value, because tools write back what they read.
     ///
     /// # Errors
-    /// The first that cannot be set; nothing is changed then.
+    /// Reports the first setting that is rejected. Nothing is changed then.
     pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
         let mut next = self.clone();
         let mut seen: Vec<DirectiveIndex> = Vec::new();
@@ -254,7 +253,7 @@ impl Config {
             let is_redacted = is_secret(directive.name.as_bytes());
             let is_password = matches!(directive.effect, Effect::Users);
             if is_redacted && !is_password && text == self.format_redacted(index) {
-                // What `CONFIG GET` shows of it, written back.
+                // The client wrote back the redacted value from `CONFIG GET`.
                 continue;
             }
             let words = if directive.takes_many() {
@@ -290,7 +289,7 @@ impl Config {
         if let Some((name, _)) = cluster_wide.first()
             && password.is_some()
         {
-            // All or none: these two are not changed in one step.
+            // The password and cluster-wide settings cannot be changed in one atomic step.
             return Err(SetError::Refused {
                 name: name.clone(),
                 reason: "requirepass must be set in a separate CONFIG SET".into(),
@@ -306,7 +305,7 @@ impl Config {
                 (needs_reload && !text.is_empty()) || self.show(name) != text
             })
             .collect();
-        // Notices are for the start.
+        // Notices are logged only at startup.
         next.notices.clone_from(&self.notices);
         *self = next;
         Ok(Changes {
@@ -316,19 +315,18 @@ impl Config {
         })
     }
 
-    /// Settings that were taken and do not do what they say, one line each, to be logged at the
-    /// start.
+    /// Notices for the startup log: one line for each setting that was accepted but is ignored or reinterpreted.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// The file that it was read from.
+    /// The path of the configuration file, if any.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
 
-    /// Has the file that [`Config::rewrite`] writes name these users, each as a line behind `user`, where no
-    /// `aclfile` does.
+    /// Sets the `user` lines that [`Config::rewrite`] writes, each without the leading `user`. Does nothing if
+    /// `aclfile` is set.
     pub fn set_users(&mut self, lines: Vec<String>) {
         if self.acl_file().is_none() {
             self.values[Name::User as usize] = Value::List(lines);

@@ -236,7 +236,7 @@ fn cluster_wide_settings_change_only_through_the_catalog() {
     assert_eq!(reported(&config), "512");
     config.follow([("hash-max-listpack-entries", "8".to_string())].into_iter());
     assert_eq!(reported(&config), "8");
-    // The file says it again, so that a node alone starts with it.
+    // The rewrite includes the value, so that a single node restarts with it.
     let rewritten = config.rewritten("hash-max-ziplist-entries 7\n");
     assert_eq!(rewritten, "hash-max-listpack-entries 8\n");
     let mixed = [("timeout", "1"), ("set-max-intset-entries", "1")];

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line parsing.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use super::words;
 /// The product's version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What the command line asks for.
+/// The action that the command line requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Startup {
     /// Start a node.
     Run(Config),
-    /// Have a node that does not run begin a cluster anew from what it has (`--cluster-recover`).
+    /// Force a new cluster from the data of a stopped node (`--cluster-recover`).
     Recover { config: Config, recovery: Recovery },
-    /// Print this and leave (`--help`, `--version`).
+    /// Print this text and exit (`--help`, `--version`).
     Print(String),
 }
 
@@ -31,9 +31,9 @@ pub enum Startup {
 pub struct Recovery {
     /// `--yes`. Otherwise it is a dry run.
     pub is_confirmed: bool,
-    /// `--as-group`: the lost group whose place this node takes.
+    /// `--as-group`: the lost group that this node replaces.
     pub as_group: Option<u16>,
-    /// `--assume-down`: the groups that need not answer.
+    /// `--assume-down`: the groups that need not respond.
     pub down: Vec<u16>,
 }
 
@@ -54,7 +54,7 @@ fn group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
     })
 }
 
-/// What the server's arguments may ask for instead of a node.
+/// An option that prints information instead of starting a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Query {
     Help,
@@ -68,7 +68,7 @@ impl Query {
     }
 }
 
-/// The command line, read.
+/// The parsed command line.
 #[derive(Debug, Default, PartialEq)]
 struct CommandLine {
     file: Option<PathBuf>,
@@ -81,18 +81,16 @@ struct CommandLine {
 }
 
 impl Config {
-    /// Reads the command line (the program's name left out), the file that it names and, for `-`,
-    /// standard input.
+    /// Parses the command line (without the program name), the file that it names and, for `-`, standard input.
     ///
-    /// `[file] [-] [--name value ..] ..` by Redis' rules: an argument behind `--name` is a value
-    /// even where it looks like an option, further values follow up to the next `--`, and `-`
-    /// counts where it is the first or the last.
+    /// The syntax is `[file] [-] [--name value ..] ..`, by Redis' rules: the argument after `--name` is a value even if
+    /// it looks like an option, further values extend to the next `--`, and `-` means standard input only as the first
+    /// or last argument.
     ///
-    /// `rename` carries out `rename-command`.
+    /// `rename` implements `rename-command`.
     ///
     /// # Errors
-    /// [`Fatal`] with everything that is wrong, each with its place: file and line, or the command
-    /// line.
+    /// Returns a [`Fatal`] that lists every error with its location: file and line, or the command line.
     pub fn from_args_and_rename(args: &[String], rename: Rename) -> Result<Startup, Fatal> {
         let startup = Self::from_args_and_stdin(args, rename, || {
             let mut text = String::new();
@@ -107,19 +105,19 @@ impl Config {
         })
     }
 
-    /// As [`Config::from_args_and_rename`], where commands keep their names.
+    /// Like [`Config::from_args_and_rename`], but rejects `rename-command`.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Config::from_args_and_rename`].
     pub fn from_args(args: &[String]) -> Result<Startup, Fatal> {
         Self::from_args_and_rename(args, reject_rename)
     }
 
-    /// The settings of a node inside an application: directives with their values, each value as
-    /// `CONFIG SET` takes it. The last one of a name counts.
+    /// Builds the settings of an embedded node from directive names and values in `CONFIG SET` syntax. The last value
+    /// for a name wins.
     ///
     /// # Errors
-    /// [`Fatal::Setup`] with everything that is wrong.
+    /// Returns a [`Fatal::Setup`] that lists every error.
     pub fn from_pairs(pairs: &[(String, String)]) -> Result<Config, Fatal> {
         const LOCATION: &str = "settings";
         let mut reader = Reader::new(reject_rename);
@@ -182,7 +180,7 @@ impl CommandLine {
                 "-" if at == 0 || last => line.stdin = true,
                 "-h" | "--help" if !pending => line.query = Some(Query::Help),
                 "-v" | "--version" if !pending => line.query = Some(Query::Version),
-                // Nothing that a file could say: it is done once.
+                // A one-time action, so it is a flag and not a directive.
                 "--cluster-recover" if !pending => line.recovers = true,
                 "--yes" if !pending && line.recovers => line.recovery.is_confirmed = true,
                 "--as-group" | "--assume-down" if !pending && line.recovers => {
@@ -218,11 +216,11 @@ impl CommandLine {
         Ok(line)
     }
 
-    /// Takes `name` or `name value ..`. Answers whether a value is still to come.
+    /// Parses `name` or `name value ..`. Returns whether a value is still expected.
     fn option(&mut self, text: &str) -> Result<bool, Fatal> {
         let words = words::split(text).filter(|words| !words.is_empty());
         let Some(words) = words else {
-            // Not the rest: it may hold a secret.
+            // Report only the name: the rest may hold a secret.
             let name = text
                 .split([' ', '\t', '=', '"', '\''])
                 .next()
@@ -241,7 +239,7 @@ impl CommandLine {
     }
 }
 
-/// For who has no clients to hide commands from.
+/// The [`Rename`] hook for callers other than the server binary.
 fn reject_rename(_: &str, _: &str) -> Result<(), String> {
     Err("rename-command is supported only by the server binary".into())
 }

@@ -1,4 +1,4 @@
-//! The directives: the one place that says what can be set.
+//! The table of configuration directives.
 
 use crate::limits::{CORES_MAX, MEMBERS_MAX};
 
@@ -10,7 +10,7 @@ use super::value::Value;
 use Effect::{Cluster, Fixed, Ignored, Live, Only, Start, Users};
 use Kind::{Addresses, CoreList, Flag, Lines, List, SavePoints, Text, Word};
 
-/// A directive's place in the table.
+/// Identifies a directive. The discriminant is its index in the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Name {
     Port,
@@ -144,7 +144,7 @@ impl Name {
         self.directive().name
     }
 
-    /// Whether it says how clients' TLS is.
+    /// Whether the directive configures TLS for clients.
     pub fn is_client_tls(self) -> bool {
         (Name::TlsCertFile as usize..=Name::TlsSessionCaching as usize).contains(&(self as usize))
     }
@@ -154,8 +154,8 @@ impl Name {
     }
 }
 
-/// Where any directive stands: those of [`DIRECTIVES`] first, in the order of [`Name`], then
-/// Redis' others ([`IGNORED`]).
+/// The index of a directive: [`DIRECTIVES`] come first, in the order of [`Name`], then Redis' other directives
+/// ([`IGNORED`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DirectiveIndex(usize);
 
@@ -166,7 +166,7 @@ impl From<Name> for DirectiveIndex {
 }
 
 impl DirectiveIndex {
-    /// The directive of this name, or of this older one, in any case.
+    /// Finds a directive by its name or an alias, ignoring case.
     pub fn find(name: &str) -> Option<DirectiveIndex> {
         let name = ignored::canonical_name(name).unwrap_or(name);
         DirectiveIndex::all().find(|index| index.directive().name.eq_ignore_ascii_case(name))
@@ -367,7 +367,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     directive(Name::EnableDebugCommand, "enable-debug-command", "yes", Word(&["no", "yes", "local"]), Start, "Who may use DEBUG; local: clients on loopback or the Unix socket."),
 ];
 
-/// Every directive's default, by its place.
+/// Every directive's default, indexed by [`DirectiveIndex`].
 pub(super) fn defaults() -> Vec<Value> {
     DirectiveIndex::all()
         .map(|index| {
@@ -375,7 +375,7 @@ pub(super) fn defaults() -> Vec<Value> {
             let words = super::words::split(directive.default).unwrap_or_default();
             let none = Value::OutputLimits(Default::default());
             directive.parse(&words, &none).unwrap_or_else(|error| {
-                // Only a mistake in a table comes here; the test below reads it all.
+                // Reachable only with an invalid default in a table; the test below parses them all.
                 unreachable!("default of {}: {error}", directive.name)
             })
         })

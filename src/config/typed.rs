@@ -15,22 +15,22 @@ use super::value::{Value, parse_core_list};
 /// Where the Raft tasks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RaftCore {
-    /// Their own core from three cores on.
+    /// On a dedicated core if there are three or more cores.
     Auto,
     /// On the executor of shard 0.
     Shared,
-    /// On a core of their own.
+    /// On a dedicated core.
     Dedicated,
 }
 
-/// What holds the replicated log.
+/// The storage backend of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogBackend {
     Segment,
     Fjall,
 }
 
-/// What is worth a line, from much to little.
+/// Log verbosity, from most to least verbose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     Debug,
@@ -40,19 +40,17 @@ pub enum LogLevel {
     Nothing,
 }
 
-/// Backups that a node makes by itself.
+/// The schedule of a node's automatic backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupPlan {
-    /// A folder, or a part of a bucket.
+    /// A directory, or an S3 bucket and prefix.
     pub destination: String,
     pub interval_s: u64,
-    /// How many stay; 0: all.
+    /// Number of backups to retain; 0 retains all.
     pub keep: usize,
 }
 
-/// The table's kinds make the variants certain; a mismatch would be a mistake in
-/// the table, which the test of all accessors finds.
-/// What the settings say of TLS for clients, in their own words; an empty one says nothing.
+/// The unparsed TLS settings for clients. An empty string means unset.
 pub struct ClientTls<'c> {
     pub certificate: &'c str,
     pub key: &'c str,
@@ -100,17 +98,17 @@ impl Config {
         }
     }
 
-    /// Where clients connect that encrypt; 0 is nowhere.
+    /// The TLS port for clients; 0 if disabled.
     pub fn tls_port(&self) -> u16 {
         self.int(Name::TlsPort) as u16
     }
 
-    /// Where the node speaks HTTP; 0 is nowhere.
+    /// The HTTP port; 0 if disabled.
     pub fn http_port(&self) -> u16 {
         self.int(Name::HttpPort) as u16
     }
 
-    /// Addresses to listen on there, as of [`Config::bind`].
+    /// Addresses of the HTTP listener, in the syntax of [`Config::bind`].
     pub fn http_bind(&self) -> &[String] {
         match self.value(Name::HttpBind) {
             Value::List(items) => items,
@@ -118,12 +116,12 @@ impl Config {
         }
     }
 
-    /// Whether it encrypts there.
+    /// Whether the HTTP port serves HTTPS.
     pub fn http_tls(&self) -> bool {
         matches!(self.value(Name::HttpTls), Value::Flag(true))
     }
 
-    /// Where clients are told to connect: [`Config::port`], where there is one.
+    /// The port advertised to clients: [`Config::port`], or the TLS port if that is 0.
     pub fn client_port(&self) -> u16 {
         match self.port() {
             0 => self.tls_port(),
@@ -131,12 +129,12 @@ impl Config {
         }
     }
 
-    /// The password of the file with this server's private key.
+    /// The passphrase of `tls-key-file`.
     pub fn key_password(&self) -> Option<&str> {
         Some(self.text(Name::TlsKeyFilePass)).filter(|text| !text.is_empty())
     }
 
-    /// Bytes of the change feed; 0: there is none. A witness has nothing to tell.
+    /// Size of the change feed; 0 if disabled. A witness has no data, and so no feed.
     pub fn change_feed_bytes(&self) -> u64 {
         match self.is_witness() {
             true => 0,
@@ -144,7 +142,7 @@ impl Config {
         }
     }
 
-    /// `None`: no backups are made.
+    /// The backup schedule; `None` if backups are disabled.
     pub fn backup_plan(&self) -> Option<BackupPlan> {
         let destination = self.text(Name::BackupDir);
         (!destination.is_empty()).then(|| BackupPlan {
@@ -154,13 +152,13 @@ impl Config {
         })
     }
 
-    /// Who asks the server that the cluster follows: user and password.
+    /// The user and password for the `REPLICAOF` source.
     pub fn source_login(&self) -> (Option<&str>, Option<&str>) {
         let given = |name| Some(self.text(name)).filter(|text| !text.is_empty());
         (given(Name::Masteruser), given(Name::Masterauth))
     }
 
-    /// Whether that server is spoken to by TLS.
+    /// Whether the connection to the `REPLICAOF` source uses TLS.
     pub fn source_encrypts(&self) -> bool {
         matches!(self.value(Name::TlsReplication), Value::Flag(true))
     }
@@ -180,14 +178,14 @@ impl Config {
         }
     }
 
-    /// The Unix socket for clients, and its permissions, where they are given.
+    /// The path and permissions of the Unix socket for clients, if configured.
     pub fn unix_socket(&self) -> Option<(&str, Option<u32>)> {
         let permissions = u32::from_str_radix(self.text(Name::Unixsocketperm), 8);
         let permissions = permissions.ok().filter(|permissions| *permissions != 0);
         Some((self.text(Name::Unixsocket), permissions)).filter(|(path, _)| !path.is_empty())
     }
 
-    /// The group that is to own the Unix socket.
+    /// The group that owns the Unix socket.
     pub fn unix_socket_group(&self) -> Option<&str> {
         Some(self.text(Name::Unixsocketgroup)).filter(|group| !group.is_empty())
     }
@@ -204,7 +202,7 @@ impl Config {
         matches!(self.value(Name::ProtectedMode), Value::Flag(true))
     }
 
-    /// The default user's password, as the file has it.
+    /// The default user's password from `requirepass`.
     pub fn password(&self) -> Option<&[u8]> {
         let password = match self.value(Name::Requirepass) {
             Value::Bytes(bytes) => bytes,
@@ -213,12 +211,12 @@ impl Config {
         Some(password).filter(|bytes| !bytes.is_empty())
     }
 
-    /// The file of users.
+    /// The path of the ACL file.
     pub fn acl_file(&self) -> Option<&str> {
         Some(self.text(Name::Aclfile)).filter(|path| !path.is_empty())
     }
 
-    /// What stands behind each `user`, as words of a line.
+    /// The arguments of each `user` directive, quoted and joined into one line.
     pub fn user_lines(&self) -> &[String] {
         match self.value(Name::User) {
             Value::List(lines) => lines,
@@ -231,7 +229,7 @@ impl Config {
         self.text(Name::AclPubsubDefault) == "allchannels"
     }
 
-    /// Refusals that each core's `ACL LOG` keeps.
+    /// Maximum number of `ACL LOG` entries per core.
     pub fn acl_log_len_max(&self) -> usize {
         self.int(Name::AcllogMaxLen) as usize
     }
@@ -244,7 +242,7 @@ impl Config {
         self.int(Name::TcpBacklog) as u32
     }
 
-    /// Time between probes of a silent peer.
+    /// The TCP keepalive interval.
     pub fn tcp_keepalive(&self) -> Option<Duration> {
         self.seconds(Name::TcpKeepalive)
     }
@@ -270,12 +268,12 @@ impl Config {
             + usize::from(self.tls_port() != 0) * budget.tls_handshakes()
     }
 
-    /// Bytes of changes that are kept for replicas of Redis.
+    /// Size of the replication backlog for Redis replicas.
     pub fn backlog_bytes(&self) -> u64 {
         (self.int(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
     }
 
-    /// For how long they are kept once none follows, in ms. `None`: for ever.
+    /// How long the backlog is kept after the last replica disconnects. `None` means forever.
     pub fn backlog_ttl_ms(&self) -> Option<u64> {
         let seconds = self.int(Name::ReplBacklogTtl) as u64;
         (seconds > 0).then_some(seconds.min(i64::MAX as u64 / 1000) * 1000)
@@ -288,7 +286,7 @@ impl Config {
         }
     }
 
-    /// Changes of keys that are told to who listens.
+    /// The enabled classes of keyspace notifications.
     pub fn keyspace_events(&self) -> KeyspaceEvents {
         match self.value(Name::NotifyKeyspaceEvents) {
             Value::KeyspaceEvents(events) => *events,
@@ -304,17 +302,17 @@ impl Config {
         numbers.any(|number| number.parse() == Ok(db))
     }
 
-    /// How often a node tells the others what has changed in eventual databases, in ms.
+    /// The replication interval of eventual databases.
     pub fn eventual_sync_ms(&self) -> u64 {
         self.int(Name::EventualSyncMs) as u64
     }
 
-    /// Keys of which a node remembers who has read them, for client-side caches; 0 is no limit.
+    /// Maximum number of keys tracked for client-side caching; 0 means no limit.
     pub fn tracked_keys_max(&self) -> usize {
         self.int(Name::TrackingTableMaxKeys) as usize
     }
 
-    /// What clients call the leader that ask as they ask a Sentinel.
+    /// The master name under which Sentinel clients look up the leader.
     pub fn sentinel_master_name(&self) -> &str {
         self.text(Name::SentinelMasterName)
     }
@@ -323,8 +321,7 @@ impl Config {
         self.int(Name::ClientQueryBufferLimit) as usize
     }
 
-    /// Bytes that the buffers of all clients may take, of `memory_bytes` that there are; 0 is no
-    /// limit.
+    /// `maxmemory-clients` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
     pub fn clients_bytes_max(&self, memory_bytes: u64) -> usize {
         match self.value(Name::MaxmemoryClients) {
             Value::Percent(share) => (memory_bytes / 100 * u64::from(*share)) as usize,
@@ -332,7 +329,7 @@ impl Config {
         }
     }
 
-    /// Bytes at which memory is full on this node, of `memory_bytes` that there are; 0 is no limit.
+    /// This node's `maxmemory` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
     pub fn memory_bytes_max(&self, memory_bytes: u64) -> u64 {
         match self.value(Name::Maxmemory) {
             Value::Percent(share) => memory_bytes / 100 * u64::from(*share),
@@ -340,8 +337,8 @@ impl Config {
         }
     }
 
-    /// Executors; `None` takes every CPU that the process may use, and one where there are two. A
-    /// `core-list` alone says it.
+    /// The number of cores: `cores`, or else the length of `core-list`. `None` means one per available CPU, but only
+    /// one on two CPUs.
     pub fn cores(&self) -> Option<usize> {
         match (self.int(Name::Cores), self.core_list().len()) {
             (0, 0) => None,
@@ -368,7 +365,7 @@ impl Config {
         self.text(Name::IoBackend)
     }
 
-    /// How long a core under load looks for work before it sleeps.
+    /// How long a core under load busy-polls before it sleeps.
     pub fn spin(&self) -> Duration {
         Duration::from_micros(self.int(Name::SpinUs) as u64)
     }
@@ -387,13 +384,13 @@ impl Config {
         }
     }
 
-    /// Milliseconds from which the latency monitor keeps an event.
+    /// The threshold of the latency monitor; `None` if disabled.
     pub fn latency_ms_min(&self) -> Option<u64> {
         let ms_min = self.int(Name::LatencyMonitorThreshold) as u64;
         (ms_min > 0).then_some(ms_min)
     }
 
-    /// Where the data lies, as it was given.
+    /// The data directory as configured, which may be relative.
     pub fn dir(&self) -> &Path {
         Path::new(self.text(Name::Dir))
     }
@@ -409,17 +406,17 @@ impl Config {
         self.int(Name::LogSegmentSize) as u64
     }
 
-    /// Bytes of log at which a checkpoint is taken.
+    /// The log size that triggers a checkpoint.
     pub fn checkpoint_log_bytes(&self) -> u64 {
         self.int(Name::CheckpointLogSize) as u64
     }
 
-    /// Longest that a checkpoint keeps a shard from serving.
+    /// The longest pause of a shard for checkpoint work.
     pub fn checkpoint_slice(&self) -> Duration {
         Duration::from_micros(self.int(Name::CheckpointSliceUs) as u64)
     }
 
-    /// Bytes a second of a checkpoint on its way to another node; 0: as fast as it goes.
+    /// The rate limit for sending a checkpoint to a peer; 0 means no limit.
     pub fn checkpoint_send_bytes_per_second(&self) -> u64 {
         self.int(Name::CheckpointSendRate) as u64
     }
@@ -434,26 +431,26 @@ impl Config {
         }
     }
 
-    /// Where log lines go; `None` is standard error.
+    /// The log file; `None` means standard error.
     pub fn log_file(&self) -> Option<&Path> {
         Some(self.text(Name::Logfile))
             .filter(|path| !path.is_empty())
             .map(Path::new)
     }
 
-    /// Whether the process goes to the background. Not where something supervises it, as Redis.
+    /// Whether to run in the background. As in Redis, a supervised process never does.
     pub fn daemonize(&self) -> bool {
         matches!(self.value(Name::Daemonize), Value::Flag(true)) && !self.supervised()
     }
 
-    /// The file that holds the process id while the process runs, where there is one.
+    /// The path of the PID file, if configured.
     pub fn pid_file(&self) -> Option<&Path> {
         Some(self.text(Name::Pidfile))
             .filter(|path| !path.is_empty())
             .map(Path::new)
     }
 
-    /// Whether systemd is told of the start and the stop.
+    /// Whether to notify systemd of startup and shutdown.
     pub fn supervised(&self) -> bool {
         match self.text(Name::Supervised) {
             "systemd" => true,
@@ -462,12 +459,12 @@ impl Config {
         }
     }
 
-    /// Microseconds from which a command is kept in the slow log; `None` keeps none.
+    /// The slow log threshold; `None` if the slow log is disabled.
     pub fn slowlog_us_min(&self) -> Option<u64> {
         u64::try_from(self.int(Name::SlowlogLogSlowerThan)).ok()
     }
 
-    /// Arguments that a slow log entry keeps, and bytes of each.
+    /// The maximum number of arguments in a slow log entry, and the maximum size of each.
     pub fn slowlog_entry_max(&self) -> (usize, usize) {
         let arguments = self.int(Name::SlowlogEntryMaxArgc) as usize;
         (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)

@@ -1,4 +1,4 @@
-//! What a directive's words are read as.
+//! Parsing and formatting of directive values.
 
 use super::cluster::read_addresses;
 use super::directive::{Directive, Kind};
@@ -8,15 +8,15 @@ use super::output_limit::OutputLimits;
 use super::words;
 use crate::limits::DATABASES;
 
-/// One setting.
+/// The value of one setting.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
-    /// A number, or bytes.
+    /// An integer, or a size in bytes.
     Int(i64),
     Flag(bool),
-    /// A share of some memory, in percent.
+    /// A percentage of the available memory.
     Percent(u8),
-    /// One of the words that the directive knows.
+    /// One of the directive's keywords.
     Word(&'static str),
     Text(String),
     /// A password that is not UTF-8.
@@ -29,7 +29,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// As `CONFIG GET` shows it.
+    /// Formats the value as `CONFIG GET` does.
     pub fn format(&self) -> String {
         match self {
             Value::Int(value) => value.to_string(),
@@ -46,7 +46,7 @@ impl Value {
         }
     }
 
-    /// The arguments of the lines that set it in a file: mostly one line.
+    /// The arguments of each line that sets this value in a file. Most values need one line.
     pub fn lines(&self, kind: Kind) -> Vec<String> {
         match self {
             Value::Int(bytes) if matches!(kind, Kind::Memory { .. } | Kind::MemoryShare) => {
@@ -74,10 +74,10 @@ fn yes_no(yes: bool) -> &'static str {
 }
 
 impl Directive {
-    /// Reads the words behind the directive's name; `current` is the value that it has.
+    /// Parses the words after the directive's name. Cumulative directives extend `current`.
     ///
     /// # Errors
-    /// What is wrong, in Redis' words where it has any.
+    /// Describes the invalid value, with Redis' message if there is one.
     pub(super) fn parse(&self, words: &[String], current: &Value) -> Result<Value, String> {
         match (self.kind, words) {
             (Kind::List, words) => Ok(Value::List(
@@ -120,7 +120,7 @@ impl Directive {
     }
 }
 
-/// Numbers of databases, each once and in order.
+/// Parses database numbers, then sorts and deduplicates them.
 fn parse_databases(words: &[String]) -> Result<Value, String> {
     let words = words.iter().flat_map(|word| word.split([' ', ',']));
     let mut numbers = Vec::new();
@@ -211,7 +211,7 @@ fn choices_error(choices: &[&str]) -> String {
     )
 }
 
-/// Pairs of seconds and changes, checked.
+/// Validates the `seconds changes` pairs of `save`.
 fn parse_save_points(words: &[String]) -> Result<Value, String> {
     let words: Vec<&String> = words.iter().filter(|word| !word.is_empty()).collect();
     let valid = words
@@ -225,8 +225,8 @@ fn parse_save_points(words: &[String]) -> Result<Value, String> {
     }
 }
 
-/// Bytes from a number with a unit, in any case: none or `b`, `k` `m` `g` (decimal), `kb` `mb`
-/// `gb` (binary). `None` when it is none, or too large.
+/// Parses a size with a case-insensitive unit: none or `b`, `k` `m` `g` (decimal), `kb` `mb` `gb` (binary). Returns
+/// `None` if it is invalid or overflows.
 pub fn parse_memory(word: &str) -> Option<u64> {
     let digits = word.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = word.split_at(digits);
@@ -243,7 +243,7 @@ pub fn parse_memory(word: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Bytes in the largest binary unit that divides them.
+/// Formats a size in the largest binary unit that divides it.
 pub(super) fn format_memory(bytes: u64) -> String {
     for (shift, unit) in [(30, "gb"), (20, "mb"), (10, "kb")] {
         if bytes != 0 && bytes.trailing_zeros() >= shift {

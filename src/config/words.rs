@@ -1,4 +1,4 @@
-//! Lines of a configuration file to words and back, by Redis' rules of quoting.
+//! Splitting and quoting of configuration lines, by Redis' rules.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ fn is_blank(byte: u8) -> bool {
     matches!(byte, 9..=13 | b' ')
 }
 
-/// Splits a line at blanks. Double quotes know `\n \r \t \b \a \" \\ \xHH`; single quotes know
+/// Splits a line at whitespace. Double quotes support `\n \r \t \b \a \" \\ \xHH`; single quotes support
 /// `\'`. `None` when a quote is not closed or something other than a blank follows it.
 pub fn split_bytes(mut line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
@@ -41,7 +41,7 @@ pub fn split(line: &str) -> Option<Vec<String>> {
     Some(words.iter().map(|word| to_text(word)).collect())
 }
 
-/// Decodes UTF-8. Invalid bytes are read as Latin-1, which is what earlier releases made of `\xHH`.
+/// Decodes UTF-8. Invalid bytes are read as Latin-1, for compatibility with `\xHH` in files of earlier releases.
 pub(super) fn to_text(word: &[u8]) -> String {
     let mut text = String::new();
     for chunk in word.utf8_chunks() {
@@ -78,7 +78,7 @@ fn read_quoted<'l>(mut line: &'l [u8], quote: u8, word: &mut Vec<u8>) -> Option<
     }
 }
 
-/// The word as [`split_bytes`] reads it back: in double quotes where it must be.
+/// Quotes a word if necessary, so that [`split_bytes`] returns it unchanged.
 pub fn quote(word: impl AsRef<[u8]>) -> String {
     let word = word.as_ref();
     let plain = |c: char| !c.is_whitespace() && !is_control(c) && !matches!(c, '"' | '\'' | '\\');

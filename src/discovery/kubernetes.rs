@@ -1,7 +1,7 @@
-//! `kubernetes:LABEL=VALUE`: the addresses behind a service, ready or not, as the cluster's EndpointSlices have
-//! them. `kubernetes:kubernetes.io/service-name=quorate` names those of the service `quorate`.
+//! `kubernetes:LABEL=VALUE`: a service's addresses, ready or not, from its EndpointSlices. For example,
+//! `kubernetes:kubernetes.io/service-name=quorate` selects the service `quorate`.
 //!
-//! It needs a service account that may list them in its own namespace.
+//! The pod's service account must be allowed to list EndpointSlices in its namespace.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use crate::tls;
 
 use super::{Discover, TIMEOUT};
 
-/// Where Kubernetes puts what a pod needs to ask it something.
+/// The directory where Kubernetes mounts the pod's API credentials.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// Bytes of an answer: a slice has at most 1000 addresses.
+/// Maximum response size. A slice has at most 1000 addresses.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub struct KubernetesSource {
@@ -28,7 +28,7 @@ pub struct KubernetesSource {
 
 impl KubernetesSource {
     /// # Errors
-    /// No selector can look so.
+    /// The label selector is invalid.
     pub fn new(selector: &str) -> Result<KubernetesSource, String> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let host = variable("KUBERNETES_SERVICE_HOST");
@@ -116,7 +116,7 @@ impl Discover for KubernetesSource {
     }
 }
 
-/// All addresses of a list of slices, each once.
+/// The distinct addresses in an EndpointSliceList.
 fn addresses(list: &Value) -> Vec<String> {
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let endpoints = items(&list["items"])
@@ -143,7 +143,7 @@ mod tests {
                      {"addresses":["10.1.0.5"],"conditions":{"ready":true}}]},
                     {"addressType":"IPv4","endpoints":null}]}"#;
 
-    /// Answers as the API is documented: a token is needed, and the slices are those of the label.
+    /// Starts a mock API server that requires a bearer token and returns `RESPONSE`.
     fn serve(folder: &Path, request_count: usize) -> (String, mpsc::Receiver<String>) {
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_string()]).unwrap();
         std::fs::write(folder.join("ca.crt"), certified.cert.pem()).unwrap();

@@ -1,15 +1,14 @@
-//! Where other nodes may be: one list of addresses, from whatever knows them.
+//! Peer discovery: merges candidate addresses from several sources into one list.
 //!
-//! A thread looks again and again, since each of its sources blocks. Who the nodes at these addresses are, and
-//! whether a cluster begins with them, is found out elsewhere: an address that leads nowhere, or to somebody
-//! else, does no harm.
+//! The sources block, so a dedicated thread polls them. The bootstrap code identifies the nodes at these addresses and
+//! decides whether to form a cluster with them, so a dead or unrelated address is harmless.
 //!
 //! Invariants
-//! - What a source said last counts until it says something else: an error takes no address away.
+//! - A source's last successful result stays in use: an error removes no address.
 //! - No log line or error holds the credentials of a source.
-//! - Each source ends within some seconds, whatever is at its other end.
+//! - Each poll ends within seconds, however the remote side behaves.
 //!
-//! Not done here: asking the nodes (`node/cluster/bootstrap.rs`).
+//! Not done here: contacting the nodes (`node/cluster/bootstrap.rs`).
 
 mod dns;
 mod kubernetes;
@@ -28,26 +27,26 @@ use crate::address::NodeAddress;
 use crate::config::redact;
 use crate::sync::Mutex;
 
-/// How often is looked while a node has no cluster, and from then on.
+/// The polling intervals before and after the node has joined a cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const JOINED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long the other end of a source may take to say something.
+/// How long a source's server or program may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Addresses that one source may name: a cluster has far fewer nodes.
+/// Maximum number of addresses from one source. A cluster has far fewer nodes.
 const ADDRESSES_MAX: usize = 1000;
 
-/// Something that knows where nodes may be. For what none of the built-in ones can ask:
+/// A source of peer addresses. Implement it if no built-in source fits, and pass it to
 /// [`Builder::discover`](crate::Builder::discover).
 pub trait Discover: Send {
-    /// Looks once. It may block for some seconds, on a thread of its own.
+    /// Polls the source once. Runs on the discovery thread, and may block for a few seconds.
     ///
-    /// Each address is a host, `host:port` or `host:port@peerport`. Where a port is missing it is as far as this
-    /// node's own.
+    /// Each address is a host, `host:port` or `host:port@peerport`. A missing port defaults to this node's port. A
+    /// missing peer port has the same offset from the port as on this node.
     ///
     /// # Errors
-    /// Why nothing can be said, for the log. What was said before still counts.
+    /// A message for the log. The previous result stays in use.
     fn look(&mut self) -> Result<Vec<String>, String>;
 }
 
@@ -57,25 +56,24 @@ impl<F: FnMut() -> Result<Vec<String>, String> + Send> Discover for F {
     }
 }
 
-/// Those that an application has brought along, until its node starts.
+/// Custom sources that the application has registered. A node removes its source when it starts.
 static CUSTOM_SOURCES: Mutex<Vec<(u64, Box<dyn Discover>)>> = Mutex::new(Vec::new());
 
 fn custom_sources() -> MutexGuard<'static, Vec<(u64, Box<dyn Discover>)>> {
-    // Each change leaves the list whole.
     CUSTOM_SOURCES.lock()
 }
 
-/// Keeps a source until a node asks for it by the word that this answers, which the setting `discover` takes.
+/// Registers a custom source. Returns the value of the `discover` setting that selects it.
 pub fn register(source: Box<dyn Discover>) -> String {
     let number = rand::random();
     custom_sources().push((number, source));
     format!("own:{number}")
 }
 
-/// The source that a word of the setting `discover` names. `local` is where this node is reached.
+/// Builds the source for one value of the `discover` setting. `local` is this node's address.
 ///
 /// # Errors
-/// What is wrong with it. The word is not quoted: it may be a password that an unquoted space split off.
+/// Describes the invalid value without quoting it: it may be a password that an unquoted space split off.
 fn source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> {
     let invalid = || {
         "expected dns:NAME, kubernetes:LABEL=VALUE, nats://HOST/SUBJECT, tls://HOST/SUBJECT or exec:PROGRAM"
@@ -108,10 +106,10 @@ fn source(word: &str, local: &NodeAddress) -> Result<Box<dyn Discover>, String> 
 /// A source, and its name for the log.
 type NamedSource = (String, Box<dyn Discover>);
 
-/// The sources of the setting `discover`. None is asked yet.
+/// Builds the sources of the `discover` setting without polling them.
 ///
 /// # Errors
-/// What is wrong with one.
+/// Describes the first invalid source.
 pub(crate) fn sources(words: &[String], local: &NodeAddress) -> Result<Vec<NamedSource>, String> {
     let sources = words.iter().zip(1..).map(|(word, number)| {
         let invalid = |reason| format!("invalid discover source {number}: {reason}");
@@ -120,21 +118,21 @@ pub(crate) fn sources(words: &[String], local: &NodeAddress) -> Result<Vec<Named
     sources.collect()
 }
 
-/// The addresses, as they are known. The thread that looks for them ends with it.
+/// Handle to the discovered addresses. Dropping it stops the polling thread.
 pub struct PeerDiscovery(Arc<Mutex<DiscoveryState>>);
 
 #[derive(Default)]
 struct DiscoveryState {
     addresses: BTreeSet<NodeAddress>,
-    /// The node has its cluster.
+    /// The node has joined a cluster.
     has_joined: bool,
 }
 
 impl PeerDiscovery {
-    /// Begins to look where these words say.
+    /// Starts polling the sources named in `words`.
     ///
     /// # Errors
-    /// What is wrong with one, or there can be no thread.
+    /// A source is invalid, or the thread cannot be spawned.
     pub fn start(words: &[String], local: &NodeAddress) -> Result<PeerDiscovery, String> {
         let sources = sources(words, local)?;
         let found = Arc::new(Mutex::new(DiscoveryState::default()));
@@ -151,13 +149,13 @@ impl PeerDiscovery {
         self.0.lock().addresses.iter().cloned().collect()
     }
 
-    /// The node has its cluster: it is enough to look now and then.
+    /// Lowers the polling rate once the node has joined a cluster.
     pub fn slow_down(&self) {
         self.0.lock().has_joined = true;
     }
 }
 
-/// Looks until nobody has the list any more.
+/// Polls the sources until the [`PeerDiscovery`] is dropped.
 fn poll_sources(
     mut sources: Vec<NamedSource>,
     shared: &Weak<Mutex<DiscoveryState>>,
@@ -208,7 +206,7 @@ fn format_addresses(addresses: &BTreeSet<NodeAddress>) -> String {
     }
 }
 
-/// Addresses as [`Discover::look`] may write them.
+/// Parses the addresses that [`Discover::look`] returned.
 fn parse_addresses(words: &[String], local: &NodeAddress) -> Result<BTreeSet<NodeAddress>, String> {
     if words.len() > ADDRESSES_MAX {
         return Err(format!("too many addresses: {}", words.len()));

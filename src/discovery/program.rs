@@ -1,4 +1,4 @@
-//! `exec:PROGRAM`: a program that writes an address a line.
+//! `exec:PROGRAM`: runs a program that prints one address per line.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{Discover, TIMEOUT};
 
-/// Bytes that are read of what it writes.
+/// Maximum amount of output that is read.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024;
 
 pub struct ExecSource(String);
@@ -17,12 +17,12 @@ impl ExecSource {
     }
 }
 
-/// Ends a program that is given up.
+/// Kills and reaps the child on drop.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -59,7 +59,7 @@ impl Discover for ExecSource {
         if !status.success() {
             return Err(format!("the program failed: {status}"));
         }
-        // What it has started may still hold its output.
+        // The program's children may still hold its stdout open.
         while !read.is_finished() {
             if started.elapsed() > TIMEOUT {
                 return Err("timed out reading the program's output".into());

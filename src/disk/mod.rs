@@ -1,11 +1,11 @@
-//! What all storage code needs from the file system: free space, the errors that pass, and reads that
-//! come from the disk and not from the page cache.
+//! File system support for all storage code: free space, transient errors, and reads that come from the disk and not
+//! from the page cache.
 //!
 //! Invariants
-//! - A lack of space or of descriptors is a *shortage*: storage waits for its end, and fails only on other errors.
+//! - A lack of space or descriptors is a *shortage*: storage waits until it ends, and fails only on other errors.
 //! - Recovery reads no file before [`drop_cache`] has run on it.
 //!
-//! Not done here: I/O on a core (`rt`), and what to do about a tight disk (`log`, `node`).
+//! Not done here: I/O on a core (`rt`), and handling a nearly full disk (`log`, `node`).
 
 mod page_cache;
 
@@ -23,7 +23,7 @@ const OPEN_RETRY: Duration = Duration::from_millis(50);
 /// The size of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {
-    /// What an unprivileged process can still allocate.
+    /// The space that an unprivileged process can still allocate.
     pub available: u64,
     pub total: u64,
 }
@@ -48,8 +48,8 @@ pub fn capacity(path: &Path) -> io::Result<Capacity> {
     })
 }
 
-/// Free bytes on the file system that holds `path`. `u64::MAX` if it reports no size, as ramfs and some FUSE file
-/// systems do, or an error: the next write then has the verdict.
+/// Free bytes on the file system that holds `path`. Returns `u64::MAX` on error, or if no size is reported, as by ramfs
+/// and some FUSE file systems: the next write then shows whether there is space.
 pub fn free_bytes(path: &Path) -> u64 {
     match capacity(path) {
         Ok(Capacity { available, total }) if total > 0 => available,
@@ -86,7 +86,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptors(error)
 }
 
-/// Repeats `open` for as long as it fails for lack of descriptors. Blocks, so it is not for a core.
+/// Retries `open` while it fails for lack of descriptors. Blocks, so it must not run on a core.
 ///
 /// # Errors
 /// Any other error of `open`.

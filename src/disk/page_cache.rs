@@ -67,7 +67,7 @@ pub fn drop_cache(
     file.sync_data()
 }
 
-/// The blocks of an evicted file that have no place on the disk, and cannot be read.
+/// The blocks of an evicted file that were never allocated on disk and cannot be read.
 ///
 /// After a failed writeback to new blocks, ext4 can keep them marked for delayed allocation. Reading them fails with
 /// `EIO` until they are written again, or until a remount, after which they are zeros. A media error is never among

@@ -1,4 +1,4 @@
-//! Describing a node, and starting it.
+//! Configures and starts an embedded node.
 
 use std::fmt;
 use std::path::Path;
@@ -15,19 +15,19 @@ use crate::server::Listening;
 
 use super::node::{Node, start};
 
-/// What a node is to be. From [`Node::builder`].
+/// The configuration of an embedded node. Created by [`Node::builder`].
 #[derive(Clone, Default)]
 pub struct Builder {
     address: Option<String>,
-    /// Settings by their names in the configuration file; the last one of a name counts.
+    /// Directive names and values. The last value for a name wins.
     settings: Vec<(String, String)>,
-    /// What cannot be a setting.
+    /// An invalid argument, which `start` reports.
     error: Option<String>,
 }
 
 impl Builder {
-    /// Where its data lies; `./quorate-data` unless given. One node at a time has a directory. A
-    /// node that finds its data there comes back as the member that it was.
+    /// Sets the data directory. The default is `./quorate-data`. Only one node at a time can use a directory. A node
+    /// that finds existing data there restarts as the same member.
     pub fn dir(mut self, dir: impl AsRef<Path>) -> Builder {
         match dir.as_ref().to_str() {
             Some(text) => self.setting("dir", text),
@@ -38,25 +38,26 @@ impl Builder {
         }
     }
 
-    /// The name that the cluster knows it by, `host:port` or `host:port@peerport`. It listens for the
-    /// other nodes at the peer port of that host, `port + 10000` where none is given, and for clients
-    /// where [`port`](Builder::port) says so. Without an address it stays alone.
+    /// Sets the node's address in the cluster, `host:port` or `host:port@peerport`. The node listens for peers on that
+    /// host at the peer port, by default `port + 10000`. It listens for clients only if [`port`](Builder::port) is set.
+    /// Without an address the node is standalone.
     pub fn address(mut self, address: impl Into<String>) -> Builder {
         self.address = Some(address.into());
         self
     }
 
-    /// Opens a port for Redis clients, who see the same data as the application: at the host of
-    /// [`address`](Builder::address), whose port this should be, since the other nodes send clients
-    /// there; without an address at this machine's loopback. The settings `bind`,
-    /// `maxclients` and those beside them count as in a server, also that clients of other machines
-    /// are refused unless `protected-mode` is `no`. `SHUTDOWN` ends the node and not the application.
+    /// Opens a port for Redis clients, which see the same data as the application. It binds to the host of
+    /// [`address`](Builder::address), or to loopback without one. Use the same port as in the address, because other
+    /// nodes redirect clients there.
+    ///
+    /// `bind`, `maxclients` and related settings apply as in a server, and so does `protected-mode`, which rejects
+    /// remote clients by default. `SHUTDOWN` stops the node, not the application.
     pub fn port(self, port: u16) -> Builder {
         self.setting("port", &port.to_string())
     }
 
-    /// Begins a cluster with these nodes, itself among them, by their addresses: the same list on
-    /// each. Not looked at once it has data.
+    /// Bootstraps a cluster from the nodes at these addresses, including this one. Give every node the same list.
+    /// Ignored once the node has data.
     pub fn peers<I>(self, peers: I) -> Builder
     where
         I: IntoIterator<Item: AsRef<str>>,
@@ -64,14 +65,12 @@ impl Builder {
         self.setting("cluster-peers", &joined(peers))
     }
 
-    /// How many of the [`peers`](Builder::peers) have to be there for the cluster to begin; all of
-    /// them unless given.
+    /// Sets how many of the [`peers`](Builder::peers) must be present to bootstrap. The default is all of them.
     pub fn expect(self, count: usize) -> Builder {
         self.setting("expect", &count.to_string())
     }
 
-    /// Joins the cluster that these nodes belong to, one of which has to answer. Not looked at once
-    /// it has data.
+    /// Joins the cluster of these members, at least one of which must respond. Ignored once the node has data.
     pub fn join<I>(self, members: I) -> Builder
     where
         I: IntoIterator<Item: AsRef<str>>,
@@ -79,52 +78,51 @@ impl Builder {
         self.setting("join", &joined(members))
     }
 
-    /// Begins a cluster with the nodes that `source` finds, or joins theirs, once
-    /// [`expect`](Builder::expect) of them are there. The setting `discover` names sources that need no code.
-    /// It counts for the next start of a node so described.
+    /// Bootstraps a cluster with the nodes that `source` finds, once [`expect`](Builder::expect) of them are present,
+    /// or joins their existing cluster. For the built-in sources, use the `discover` setting instead. `source` is
+    /// consumed by the first node that starts from this builder or a clone.
     pub fn discover(self, source: impl Discover + 'static) -> Builder {
         let word = discovery::register(Box::new(source));
         self.setting("discover", &word)
     }
 
-    /// Threads that it runs on, each with a part of the keys; 1 unless given. From three on, the
-    /// first is Raft's own. Each is pinned only where the setting `core-list` names CPUs.
+    /// Sets the number of event-loop threads, each of which owns a shard of the keys. The default is 1. With three or
+    /// more, the first is dedicated to Raft. Threads are pinned only if `core-list` is set.
     pub fn cores(self, cores: usize) -> Builder {
         self.setting("cores", &cores.to_string())
     }
 
-    /// When writes are answered, unless a session or a call says otherwise; `High` unless given.
+    /// Sets the durability level of writes, which a session or call can override. The default is `High`.
     pub fn durability(self, level: Durability) -> Builder {
         self.setting("durability", level.name())
     }
 
-    /// How fresh reads are, unless a session or a call says otherwise; `Linearizable` unless given.
+    /// Sets the consistency level of reads, which a session or call can override. The default is `Linearizable`.
     pub fn consistency(self, level: Consistency) -> Builder {
         self.setting("consistency", &level.to_string())
     }
 
-    /// What the nodes of the cluster have in common and strangers have not. Without it, or TLS, no node
-    /// of another machine is taken.
+    /// Sets the shared secret that authenticates the cluster's nodes. Without a secret or TLS, peers on other machines
+    /// are rejected.
     pub fn secret(self, secret: &str) -> Builder {
         self.setting("cluster-secret", secret)
     }
 
-    /// Any setting of the configuration file, its value as `CONFIG SET` takes it. `peer-port`, `bind`
-    /// and `announce-address` follow from [`address`](Builder::address) unless given.
+    /// Sets any configuration directive, with its value in `CONFIG SET` syntax. By default, `peer-port`, `bind` and
+    /// `announce-address` are derived from [`address`](Builder::address).
     pub fn setting(mut self, name: &str, value: &str) -> Builder {
         self.settings.push((name.into(), value.into()));
         self
     }
 
-    /// Starts the node, and waits until its cores run: its log is open, and it listens for its
-    /// peers. Calls may be made at once; see [`Node::ready`] for when they are answered soon.
+    /// Starts the node, and waits until its cores run, its log is open and it listens for peers. Calls can be made at
+    /// once, but may wait until the node is [ready](Node::ready).
     ///
-    /// It starts threads of its own and nothing else: no signal handlers, no subscriber for
-    /// `tracing`, to which it logs.
+    /// The node only spawns threads and installs no signal handlers. It logs to `tracing`, but installs no subscriber.
     ///
     /// # Errors
-    /// [`Fatal`] with what to change: a setting that is wrong, a directory that is in use, damaged
-    /// or not writable, a peer port that is taken, an `io-backend` that the kernel refuses. Nothing runs then.
+    /// Returns [`Fatal`] if a setting is invalid, the directory is in use, corrupt or not writable, the peer port is
+    /// taken, or the kernel refuses the `io-backend`. Nothing is left running.
     pub fn start(self) -> Result<Node, Fatal> {
         let config = self.config()?;
         let (layout, cpus) = placement::of_embedded(&config);
@@ -181,7 +179,7 @@ impl Builder {
 }
 
 impl fmt::Debug for Builder {
-    /// Without the values: one of them may be a secret.
+    /// Omits the values, which may be secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.settings.iter().map(|(name, _)| &name[..]).collect();
         f.debug_struct("Builder")
@@ -203,12 +201,12 @@ where
     text
 }
 
-/// Starts the node on a thread that sees to its end.
+/// Starts the node on a supervisor thread, which waits for it to exit and logs a failure.
 fn supervise(parts: Parts) -> Result<Node, Fatal> {
     let (started, outcome) = bounded(1);
     let supervisor = move || match start(parts) {
         Ok((node, running)) => {
-            // The builder waits for it.
+            // The send cannot fail: the builder is waiting.
             drop(started.send(Ok(node)));
             if let Err(reason) = running.wait() {
                 tracing::error!("node failed: {reason}");

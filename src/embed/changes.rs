@@ -1,4 +1,4 @@
-//! Following what changes.
+//! The change feed for embedding applications.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,11 +8,11 @@ use std::task::{Context, Poll, ready};
 use crate::changes::{ChangeSet, Consumer, Gone};
 use crate::sync::block_on;
 
-/// What happens to keys, in the order of the log: from [`Node::changes`](super::Node::changes). An iterator for
-/// threads, and [`Changes::next_set`] for tasks. It ends with the node.
+/// Key changes in log order, from [`Node::changes`](super::Node::changes). Use it as a blocking iterator, or await
+/// [`Changes::next_set`]. The feed ends when the node stops.
 ///
-/// Each item is what one log index has changed. Who keeps that index with what he makes of the changes goes on
-/// behind it, also after a restart, and through any node: the index is the same everywhere.
+/// Each item holds the changes of one log index. A consumer that stores that index with its results can resume after
+/// it, even after a restart or on another node: indexes are the same on all nodes.
 ///
 /// ```
 /// use quorate::Node;
@@ -40,16 +40,15 @@ use crate::sync::block_on;
 /// # }
 /// ```
 ///
-/// An error is a gap: what is missing is not kept any more, since it is longer ago than `change-feed-size` holds, or
-/// the node has taken over another one's data since. It says where the next item comes from; before that, look at
-/// the keys anew.
+/// An error reports a gap: the changes are older than `change-feed-size` retains, or the node has installed another
+/// node's checkpoint. The error gives the index at which the feed resumes. Re-read the keys before continuing.
 ///
-/// In a partitioned cluster each group has a feed of its own, which only its nodes serve. A change without a key and
-/// with the event `split:SLOT` says that the slots from `SLOT` on have left for the group `SLOT`. A node that went with
-/// them follows it with `group:SLOT`. To read the other side, ask one of its nodes for the index of the split.
+/// In a partitioned cluster each group has a separate feed, which only its nodes serve. A change without a key and with
+/// the event `split:SLOT` means that the slots from `SLOT` on have moved to the group `SLOT`. Nodes of the new group
+/// then emit `group:SLOT`. To read the other group's feed, request the split's index from one of its nodes.
 ///
-/// What was acknowledged at `low` or `medium` may be lost with the machines of a quorum. Then the log goes on with
-/// other changes at the same indexes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
+/// Writes acknowledged at `low` or `medium` may be lost if the machines of a quorum crash. The log then reuses their
+/// indexes for other changes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
 pub struct Changes {
     consumer: Consumer,
     sets: VecDeque<ChangeSet>,
@@ -63,13 +62,13 @@ impl Changes {
         }
     }
 
-    /// What comes next; `None` when the node has ended.
+    /// Returns the next change set, or `None` once the node has stopped.
     ///
     /// # Errors
-    /// Some changes are missing. It goes on behind them.
+    /// Some changes are missing. The feed resumes after them.
     ///
     /// # Cancel safety
-    /// Nothing is lost when this is dropped.
+    /// Dropping the future loses no changes.
     pub async fn next_set(&mut self) -> Option<Result<ChangeSet, Gone>> {
         poll_fn(|context| self.poll_set(context)).await
     }
@@ -87,7 +86,7 @@ impl Changes {
         }
     }
 
-    /// What comes next, as much as there is at a time: at the first time also nothing.
+    /// Returns the next batch of change sets. The first batch may be empty.
     pub(crate) fn poll_batch(
         &mut self,
         context: &mut Context<'_>,
@@ -99,7 +98,7 @@ impl Changes {
 impl Iterator for Changes {
     type Item = Result<ChangeSet, Gone>;
 
-    /// Not for threads that run an executor.
+    /// Blocks, so do not call it from async code.
     fn next(&mut self) -> Option<Result<ChangeSet, Gone>> {
         block_on(self.next_set())
     }

@@ -1,4 +1,4 @@
-//! Commands of the application's own.
+//! Custom commands defined by the application.
 
 use std::fmt;
 
@@ -7,12 +7,11 @@ use crate::command::{Flags, Keys, custom};
 use crate::inprocess::{Error, Reply, parse};
 use crate::resp::{self, Protocol, encode};
 
-/// A command of the application's own, replicated as the others are: the log holds it with its arguments,
-/// and every node carries it out at the same place, on the same data. So it is one step, which happens
-/// on a quorum or not at all.
+/// A custom command, replicated like a built-in one: it is logged with its arguments, and every node executes it at the
+/// same log position on the same data. It is atomic, and runs only if a quorum commits it.
 ///
-/// Redis clients call it by its name, as do scripts and transactions; it stands in `COMMAND`, in the
-/// category `@scripting`, and users need the right to call it as well as what it calls.
+/// Redis clients, scripts and transactions call it by name. `COMMAND` lists it in the category `@scripting`. A user
+/// needs ACL permission for it and for the commands that it calls.
 ///
 /// ```
 /// use quorate::{Command, Error, Node, Reply};
@@ -42,13 +41,13 @@ use crate::resp::{self, Protocol, encode};
 /// # }
 /// ```
 ///
-/// It is to be a function of its arguments, of the data, and of what [`Replica`] gives: no clock, no
-/// randomness, and no state but what lies under keys ([`State`](super::State)), or nodes differ, which `INFO raft` shows as `raft_digest_alarm`. All
-/// nodes have the same commands; one that meets a command in the log which it does not have stops, and
-/// says so. To change what one does, give the new one another name.
+/// The command must be deterministic: it may depend only on its arguments, the data and [`Replica`]. Use no other clock
+/// or randomness, and keep state only in keys ([`State`](super::State)). Otherwise nodes diverge, which `INFO raft`
+/// reports as `raft_digest_alarm`. All nodes must register the same commands: a node that finds an unknown command in
+/// the log stops with an error. To change a command's behaviour, give the new version another name.
 ///
-/// One that panics answers with an error, and what it had changed stays. One that never ends, or ends the
-/// process, does so on every node, and again at each start, until `skip-scripts-of-entry` names its entry.
+/// If the command panics, the caller gets an error and its changes are not rolled back. If it hangs or exits the
+/// process, it does so on every node and at every restart, until `skip-scripts-of-entry` names its log entry.
 pub struct Command {
     name: String,
     args: (usize, bool),
@@ -58,15 +57,15 @@ pub struct Command {
     function: Function,
 }
 
-/// What a command has at hand while it runs.
+/// The execution context of a custom command.
 pub struct Replica<'r>(pub(super) &'r mut dyn custom::Replica);
 
 impl Replica<'_> {
-    /// Carries out a command, one that a script may call and no other of the application's, as a part of this
-    /// one. What it has changed stays, also where this one fails later.
+    /// Executes a command as part of this one. Any command that a script may call is allowed, except custom commands.
+    /// Its changes are not rolled back if this command fails later.
     ///
     /// # Errors
-    /// The command's own, [`Error::Command`].
+    /// [`Error::Command`] with the command's error reply.
     pub fn execute<I>(&mut self, args: I) -> Result<Reply, Error>
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -75,7 +74,7 @@ impl Replica<'_> {
         reply_of(&self.0.call(request.args()))
     }
 
-    /// The time at which the leader took the command, in ms since 1970. It never goes back.
+    /// The Unix time in milliseconds at which the leader accepted the command. It never decreases.
     pub fn now_ms(&self) -> u64 {
         self.0.now_ms()
     }
@@ -87,8 +86,8 @@ impl Replica<'_> {
 }
 
 impl Command {
-    /// A command that may change something, and what it does with its arguments, its name first. Its
-    /// error is given to whoever called it.
+    /// Defines a write command. `run` receives the arguments, starting with the command name. Its error is returned to
+    /// the caller.
     pub fn write<F>(name: &str, run: F) -> Command
     where
         F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
@@ -96,7 +95,7 @@ impl Command {
         Command::new(name, Flags::WRITE.or(Flags::DENYOOM), run)
     }
 
-    /// A command that changes nothing: what it calls may only read.
+    /// Defines a read-only command, which may call only read commands.
     pub fn read<F>(name: &str, run: F) -> Command
     where
         F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
@@ -124,20 +123,20 @@ impl Command {
         }
     }
 
-    /// It takes so many arguments. Any number, unless said.
+    /// Requires exactly `count` arguments after the name. By default any number is accepted.
     pub fn args(mut self, count: usize) -> Command {
         self.args = (count, false);
         self
     }
 
-    /// It takes so many arguments or more.
+    /// Requires at least `count` arguments after the name.
     pub fn at_least(mut self, count: usize) -> Command {
         self.args = (count, true);
         self
     }
 
-    /// Its arguments `first` to `last` are keys, counted from 1, and it touches no others. Where nothing is
-    /// said, it may touch any key, and all cores of a node stand still for it.
+    /// Declares the arguments `first` to `last`, counted from 1, as the only keys that the command accesses. Without
+    /// this declaration it may access any key, and all shards of the node pause while it runs.
     pub fn keys(mut self, first: usize, last: usize) -> Command {
         self.keys = Keys::Range {
             first: first.clamp(1, i32::MAX as usize) as i32,
@@ -147,17 +146,16 @@ impl Command {
         self
     }
 
-    /// What `COMMAND DOCS` says of it.
+    /// Sets the summary for `COMMAND DOCS`.
     pub fn summary(mut self, text: &str) -> Command {
         self.summary = text.into();
         self
     }
 
-    /// Gives it to all nodes that this process starts from now on.
+    /// Registers the command for all nodes that this process starts.
     ///
     /// # Errors
-    /// [`Error::Command`] with what is wrong: there is such a command, it is no name, or a node has been
-    /// started already.
+    /// [`Error::Command`] if the name is taken or invalid, or a node has already been started.
     pub fn register(self) -> Result<(), Error> {
         let refuse = |reason: String| Err(Error::Command(format!("ERR {reason}")));
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
@@ -171,7 +169,7 @@ impl Command {
         if custom::is_reserved(&self.name) {
             return refuse(format!("there is a command '{}' already", self.name));
         }
-        // The name counts as well.
+        // The arity includes the command name.
         let count = self.args.0.min(i32::MAX as usize - 1) as i32 + 1;
         let arity = if self.args.1 { -count } else { count };
         let (name, summary) = (self.name.leak(), self.summary.leak());

@@ -23,16 +23,15 @@ use super::ready::Ready;
 use super::session::Session;
 use super::watch::Watch;
 
-/// A node that runs inside this process: an engine of its own cores, log and data, alone or as a
-/// member of a cluster.
+/// A node embedded in this process, with its cores, log and data. It runs standalone or as a member of a cluster.
 ///
-/// A handle, cheap to clone and usable from any thread. When the last one is dropped, and the last
-/// [`Session`], the node is asked to stop; [`Node::stop`] also tells when it has.
+/// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
+/// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
 #[derive(Clone)]
 pub struct Node(Arc<Handle>);
 
-/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node
-/// takes calls at once, and answers them when it serves.
+/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts calls at
+/// once, and replies when it is ready.
 ///
 /// # Errors
 /// The directory cannot be used, or the process has no descriptors or threads left.
@@ -45,23 +44,23 @@ impl Node {
     /// Waits until all cores run.
     ///
     /// # Errors
-    /// The node has ended instead.
+    /// The node exited during startup.
     pub(super) fn wait_started(&self) -> Result<(), Fatal> {
         self.0.lifecycle.wait_started(self.0.layout.cores)
     }
 
-    /// Begins to describe a node.
+    /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// A command with its arguments, its name first: any that a server has, but those that mean a
-    /// connection (`QUIT`, `CLIENT REPLY`), the process (`SHUTDOWN`) or a [`Session`] (`MULTI`,
-    /// `SELECT`, ..).
+    /// Executes a command, given as its name and arguments. All server commands are allowed, except those that act on a
+    /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`), or that need a [`Session`] (`MULTI`, `SELECT`,
+    /// ..).
     ///
-    /// Calls that are under way at the same time stand in no order to each other; one that was
-    /// made when another had been answered comes behind it, also from another node at
-    /// `linearizable`. O(bytes of the arguments) here, and what the command costs on its core.
+    /// Concurrent calls are unordered. A call made after another has completed is ordered after it; at `linearizable`,
+    /// this also holds across nodes. Costs O(argument bytes) on the calling thread, plus the command's cost on its
+    /// core.
     pub fn execute<I>(&self, args: I) -> Call
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -79,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Commands that are sent together, in no order to each other: see [`Calls`].
+    /// Sends several commands together, in no particular order: see [`Calls`].
     pub fn execute_all<I>(&self, commands: I) -> Calls
     where
         I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
@@ -88,7 +87,7 @@ impl Node {
         Calls::new(calls.collect())
     }
 
-    /// Where the command's key lies, so that a read need not go on to another core.
+    /// Picks the queue of the core that owns the command's key, so that a read needs no cross-core hop.
     fn queue_of(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
         let shards = self.0.layout.shards;
         let shard = match spec {
@@ -103,7 +102,7 @@ impl Node {
         self.0.shard_next.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
     }
 
-    /// Begins a session: calls in order, transactions, levels of their own.
+    /// Opens a session, which provides ordered calls, transactions and per-session levels.
     pub fn session(&self) -> Session {
         self.session_on(self.next_shard())
     }
@@ -117,9 +116,8 @@ impl Node {
         Session::new(self.clone(), self.0.queues[core].clone())
     }
 
-    /// Connects as a client does, without a port: for what has more than one reply (`SUBSCRIBE`,
-    /// `MONITOR`). Whoever writes to it speaks RESP2 at first, as the default user; `name` stands in
-    /// `CLIENT LIST` for the address. The node closes it when it stops.
+    /// Opens a client connection over a socket pair, for commands with more than one reply (`SUBSCRIBE`, `MONITOR`). It
+    /// starts in RESP2, as the default user. `CLIENT LIST` shows `name` as its address. The node closes it on shutdown.
     ///
     /// # Errors
     /// The process has no descriptors left.
@@ -130,19 +128,18 @@ impl Node {
         Ok(client_end)
     }
 
-    /// The users and their rules, as this node knew them a moment ago.
+    /// Returns a recent snapshot of the ACL users and their rules.
     pub fn users(&self) -> Arc<Users> {
         self.0.node_state.users()
     }
 
-    /// Waits until the cluster answers through this node: it has its data, is reached by a leader
-    /// (or leads), a read at `linearizable` works, and its eventual databases are loaded. However long
-    /// that takes.
+    /// Waits, without a timeout, until this node can serve requests: it has its data, it is the leader or in contact
+    /// with one, a `linearizable` read succeeds, and its eventual databases are loaded.
     pub fn ready(&self) -> Ready {
         Ready::new(self.clone())
     }
 
-    /// Whether some clients get `-LOADING` although reads of the application succeed, as of a moment ago.
+    /// Whether some clients get `-LOADING` although the application's reads succeed. May be slightly stale.
     pub(crate) fn is_loading(&self) -> bool {
         self.0.node_state.is_loading()
     }
@@ -152,8 +149,8 @@ impl Node {
         self.0.lifecycle.ended().and_then(Result::err)
     }
 
-    /// Whether this node leads, and a quorum hears it, as it knew a moment ago. For decisions that
-    /// must not be made twice, write something instead.
+    /// Whether this node is the leader and in contact with a quorum. The result may be slightly stale, so use a write
+    /// for decisions that must be made only once.
     pub fn is_leader(&self) -> bool {
         self.0.node_state.is_leader()
     }
@@ -163,27 +160,27 @@ impl Node {
         self.0.node_state.slots().start == 0
     }
 
-    /// How this node saw its cluster at most some 100 ms ago: its own id and role, the leader, the
-    /// members with their addresses. The role is `Down` once it has stopped.
+    /// Returns this node's view of the cluster, at most about 100 ms old: its id and role, the leader, and the members
+    /// with their addresses. The role is `Down` once the node has stopped.
     pub fn cluster(&self) -> ClusterView {
         self.0.node_state.view()
     }
 
-    /// What happens to the cluster from now on, beginning with how it is.
+    /// Subscribes to cluster events. The first events describe the current state.
     pub fn watch(&self) -> Watch {
         Watch::new(self.clone())
     }
 
-    /// Clients' connections that come and go from now on.
+    /// Subscribes to client connect and disconnect events.
     pub(super) fn watch_connections(&self) -> Arc<ConnectionEvents> {
         self.0.node_state.connections.watch()
     }
 
-    /// What happens to keys from a log index on, or from now on where it is 0: see [`Changes`].
+    /// Reads the change feed from the log index `from`, or from now on if that is 0: see [`Changes`].
     ///
     /// # Errors
-    /// [`Error::Command`]: the setting `change-feed-size` does not say that changes are kept, or `from` is
-    /// in the feed of a group that has split off without this node.
+    /// [`Error::Command`] if `change-feed-size` is 0, or `from` is in the feed of a group that has split off without
+    /// this node.
     pub fn changes(&self, from: u64) -> Result<Changes, Error> {
         let disabled = || {
             let text = "ERR the change feed is disabled: set change-feed-size";
@@ -203,20 +200,20 @@ impl Node {
         self.0.node_state.wake_at_next(waker);
     }
 
-    /// Stops the node. Calls not yet taken by their core are refused; those under way have two
-    /// seconds to end; further ones are refused. Every future resolves. What was acknowledged stays
-    /// in its directory, from where a node may be started again once the [`Ending`] has resolved.
+    /// Stops the node. Queued and new calls are rejected, and calls in flight get two seconds to finish. Every future
+    /// resolves. Acknowledged writes stay in the data directory, where a node can be started again once the [`Ending`]
+    /// has resolved.
     pub fn stop(&self) -> Ending {
         self.0.stop();
         self.ended()
     }
 
-    /// Whether it has stopped or failed.
+    /// Whether the node has stopped or failed.
     pub fn has_ended(&self) -> bool {
         self.0.lifecycle.ended().is_some()
     }
 
-    /// The node's end, of whatever cause: how an application learns that it failed.
+    /// Resolves when the node exits for any reason. Use it to detect a failure.
     pub fn ended(&self) -> Ending {
         Ending::of(self.0.lifecycle.clone())
     }

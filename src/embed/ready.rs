@@ -12,14 +12,13 @@ use crate::sync::block_on;
 use super::node::Node;
 use super::session::Session;
 
-/// A node's readiness ([`Node::ready`]): a future of any executor, or [waited for](Ready::wait) by
-/// a thread.
+/// Resolves when the node is ready ([`Node::ready`]). Await it on any executor, or block with [`wait`](Ready::wait).
 ///
 /// # Errors
-/// [`Error::Stopped`] where the node has stopped or failed.
+/// [`Error::Stopped`] if the node has stopped or failed.
 ///
 /// # Cancel safety
-/// Dropping it changes nothing for the node.
+/// Dropping the future does not affect the node.
 #[must_use = "nothing is waited for until it is awaited"]
 pub struct Ready(Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>);
 
@@ -28,7 +27,7 @@ impl Ready {
         Ready(Box::pin(node.become_ready()))
     }
 
-    /// Waits for it on this thread.
+    /// Blocks until the node is ready.
     ///
     /// # Errors
     /// See [`Ready`].
@@ -49,7 +48,7 @@ impl Node {
     /// Reads in a replicated database at `level`, and in an eventual one if there is any.
     ///
     /// # Errors
-    /// Those of the reads.
+    /// Returns the first error of a read.
     pub(crate) async fn probe(&self, level: Consistency) -> Result<(), Error> {
         let mut eventual = self.eventual_databases().await?;
         while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
@@ -61,7 +60,7 @@ impl Node {
             }
         }
         if let Some(db) = eventual.first() {
-            // Each core learns by a message of its own that the initial sync has ended.
+            // Each core is notified separately that the initial sync has ended.
             for session in self.session_per_shard() {
                 read_in(&session, *db).await?;
             }
@@ -84,8 +83,8 @@ impl Node {
         loop {
             match self.probe(Consistency::Linearizable).await {
                 Ok(()) => return Ok(()),
-                // The engine has waited for a leader as long as it does. If the node has stopped
-                // meanwhile, the next probe says so.
+                // The engine timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports
+                // it.
                 Err(Error::Uncertain(_)) => {}
                 Err(error) if error.text().starts_with("CLUSTERDOWN") => {}
                 Err(error) if error.text().starts_with("LOADING") => self.next_view().await,

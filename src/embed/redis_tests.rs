@@ -1,5 +1,5 @@
-//! Random commands in pipelines and transactions: the same replies as `redis-server`, on one shard
-//! and on several.
+//! Differential test: random pipelines and transactions get the same replies as from `redis-server`, on one shard and
+//! on several.
 
 use futures::future::join_all;
 
@@ -16,7 +16,7 @@ use super::{Error, Node, Reply, Session};
 
 type Words = Vec<String>;
 
-/// The same client here and there.
+/// One logical client, connected to both the node and Redis.
 struct ClientPair {
     session: Session,
     connection: Connection,
@@ -32,7 +32,7 @@ impl ClientPair {
         }
     }
 
-    /// Sends all commands before it reads a reply: each with ours and theirs.
+    /// Pipelines the commands to both servers. Returns our reply and Redis' reply for each.
     fn run(&mut self, commands: &[Words]) -> Vec<(Reply, Reply)> {
         let calls = commands.iter().map(|words| self.session.execute(words));
         let ours = block_on(join_all(calls))
@@ -54,7 +54,7 @@ impl ClientPair {
     }
 }
 
-/// A reply as the comparison of random commands reads it.
+/// Formats a reply for the differential comparison.
 fn format_reply(reply: &Reply) -> String {
     let all = |items: &mut dyn Iterator<Item = &Reply>| {
         let items: Vec<String> = items.map(format_reply).collect();
@@ -73,7 +73,7 @@ fn format_reply(reply: &Reply) -> String {
     }
 }
 
-/// What differs between the replies to these commands.
+/// Describes the first mismatch between our replies and Redis' replies.
 fn difference(
     known: &Differences,
     commands: &[Words],
@@ -112,7 +112,7 @@ fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Word
     (0..count).map(|_| generate(rng, vocabulary)).collect()
 }
 
-/// One step of a client: a pipeline, or a transaction with what another client writes before it.
+/// Runs a random pipeline, or a transaction in which `other` may write between `WATCH` and `MULTI`.
 fn step(
     known: &Differences,
     rng: &mut Rng,
@@ -133,7 +133,7 @@ fn step(
         one.run(std::slice::from_ref(&watch));
         let count = 1 + rng.below(2);
         between = random_commands(rng, vocabulary, count);
-        // It changes here what is in neither database, too.
+        // Unlike in Redis, `SWAPDB` also invalidates watched keys that exist in neither database.
         between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
         let replies = other.run(&between);
         if let Some(text) = difference(known, &between, &replies) {
@@ -152,7 +152,7 @@ fn step(
 fn redis_replies_match_for_pipelines_and_transactions() {
     let mut redis = Redis::start();
     let known = redis.differences();
-    // Everything on one core; four shards beside a Raft core.
+    // A single core, then four shards with a dedicated Raft core.
     for cores in [1, 5] {
         let folder = tempfile::tempdir().unwrap();
         let node = Node::builder().dir(folder.path()).cores(cores).start();

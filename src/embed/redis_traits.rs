@@ -1,5 +1,5 @@
-//! A session as a connection of the `redis` crate: its typed commands, pipelines, transactions and
-//! scripts, in process.
+//! Implements the `redis` crate's connection traits for `Session`, so that its typed commands, pipelines, transactions
+//! and scripts run in process.
 
 use futures::future::FutureExt;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisFuture, RedisResult, Value};
@@ -11,12 +11,10 @@ use crate::sync::block_on;
 use super::session::Session;
 
 impl Session {
-    /// Sends commands in the crate's own encoding, all before the first reply is waited for. Gives as
-    /// many replies, `offset` of them left out.
+    /// Pipelines RESP-encoded commands, and returns their replies without the first `offset`.
     ///
     /// # Errors
-    /// What is wrong with the bytes, or the first error among the replies that are left out: a
-    /// transaction does not take place then.
+    /// Fails if the bytes are invalid, or with the first error among the skipped replies, which aborts a transaction.
     fn exchange<'s>(
         &'s mut self,
         packed: &[u8],
@@ -50,7 +48,7 @@ impl Session {
     }
 }
 
-/// Not for threads that run an executor: see [`redis::aio::ConnectionLike`] for those.
+/// Blocks. In async code, use [`redis::aio::ConnectionLike`].
 impl redis::ConnectionLike for Session {
     fn req_packed_command(&mut self, command: &[u8]) -> RedisResult<Value> {
         first(block_on(self.exchange(command, 0)))
@@ -78,7 +76,7 @@ impl redis::ConnectionLike for Session {
     }
 }
 
-/// On any executor.
+/// Works on any executor.
 impl redis::aio::ConnectionLike for Session {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
         let replies = self.exchange(&command.get_packed_command(), 0);
@@ -105,7 +103,7 @@ fn first(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
     first.ok_or_else(|| RedisError::from((ErrorKind::Client, "there was no command")))
 }
 
-/// The arguments of each command. `None` where the bytes are no commands.
+/// Splits RESP bytes into the arguments of each command. Returns `None` if they are invalid.
 fn unpack(mut packed: &[u8]) -> Option<Vec<Vec<Vec<u8>>>> {
     let mut commands = Vec::new();
     while !packed.is_empty() {
@@ -131,7 +129,7 @@ fn value(result: Result<Reply, Error>) -> Value {
 }
 
 impl From<Reply> for Value {
-    /// As the crate reads it from a socket.
+    /// Converts to the value that the `redis` crate would parse from a socket.
     fn from(reply: Reply) -> Value {
         let all = |items: Vec<Reply>| items.into_iter().map(Value::from).collect();
         match reply {
@@ -152,7 +150,7 @@ impl From<Reply> for Value {
                         .collect(),
                 )
             }
-            // Only the crate itself can make one.
+            // The `redis` crate has no public constructor for error values.
             Reply::Error(text) => redis::parse_redis_value(format!("-{text}\r\n").as_bytes())
                 .expect("a line is an error"),
         }
@@ -223,7 +221,7 @@ mod tests {
         let () = connection.set("a", "text").unwrap();
         let error = connection.lpush::<_, _, i64>("a", 1).unwrap_err();
         assert_eq!(error.code(), Some("WRONGTYPE"));
-        // A queued command that is wrong keeps the transaction from taking place.
+        // An invalid queued command aborts the transaction.
         let mut pipeline = redis::pipe();
         pipeline.atomic().set("b", 1).cmd("NONSENSE");
         assert!(pipeline.query::<()>(&mut connection).is_err());

@@ -1,4 +1,4 @@
-//! Calls that belong together.
+//! Sessions: ordered calls with connection state.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use crate::inprocess::{Call, CallQueue, Calls, Origin, Request, SessionKey};
 
 use super::node::Node;
 
-/// A row of calls with a state of its own, as a client's connection has one: transactions
-/// (`MULTI`, `WATCH`, `EXEC`), the selected database, levels, a name.
+/// A sequence of calls with the state of a client connection: transactions (`MULTI`, `WATCH`, `EXEC`), the selected
+/// database, consistency and durability levels, and a name.
 ///
-/// Its calls are carried out, and answered, in the order in which they were first polled; several
-/// may be under way. It lives on one core of its node, and keeps the node running.
+/// Calls execute and complete in the order in which they were first polled, and several may be in flight. A session is
+/// bound to one core, and keeps the node running.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,7 +31,7 @@ pub struct Session {
     consistency: Option<Consistency>,
     durability: Option<Durability>,
     proxied: Option<Arc<str>>,
-    /// What was selected through the `redis` crate's traits.
+    /// The database selected through the `redis` crate's traits.
     #[cfg(feature = "redis")]
     pub(super) database: i64,
     node: Node,
@@ -51,29 +51,29 @@ impl Session {
         }
     }
 
-    /// How fresh what its calls read must be, unless a call says otherwise. `linearizable` where
-    /// neither they nor the node's `consistency` do.
+    /// Sets the consistency level of the session's reads, which a call can override. The default is the node's
+    /// `consistency`.
     pub fn at(mut self, consistency: Consistency) -> Session {
         self.consistency = Some(consistency);
         self
     }
 
-    /// How durable what its calls write must be before they are answered, unless a call says
-    /// otherwise. `high` where neither they nor the node's `durability` do.
+    /// Sets the durability level of the session's writes, which a call can override. The default is the node's
+    /// `durability`.
     pub fn with(mut self, durability: Durability) -> Session {
         self.durability = Some(durability);
         self
     }
 
-    /// The session is that of a person at `address` (`ip:port`), whom the users' rules bind as a client of
-    /// a server: the default user at first, another one by `AUTH`.
+    /// Makes the session act for a remote client at `address` (`ip:port`). ACL rules then apply as on a client
+    /// connection: the session starts as the default user, and `AUTH` switches users.
     pub fn of_guest(mut self, address: &str) -> Session {
         self.proxied = Some(address.into());
         self
     }
 
-    /// As [`Session::execute`], whatever the session's user may do: for what the application adds to a
-    /// guest's own command, as the `MULTI` and `EXEC` around it.
+    /// Like [`Session::execute`], but bypasses ACL checks. Use it for commands that the application adds to a remote
+    /// client's command, such as the `MULTI` and `EXEC` around it.
     pub fn execute_freely<I>(&self, args: I) -> Call
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -86,7 +86,7 @@ impl Session {
         self.node.has_ended()
     }
 
-    /// A command with its arguments, its name first: any that a server has, but those that mean a
+    /// Executes a command, given as its name and arguments. All server commands are allowed, except those that act on a
     /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`).
     pub fn execute<I>(&self, args: I) -> Call
     where
@@ -95,7 +95,7 @@ impl Session {
         self.call(args, false)
     }
 
-    /// Commands that are sent together, and carried out in their order: see [`Calls`].
+    /// Sends several commands together, to be executed in order: see [`Calls`].
     pub fn execute_all<I>(&self, commands: I) -> Calls
     where
         I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,

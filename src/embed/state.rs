@@ -1,4 +1,4 @@
-//! State of the application's own, under keys.
+//! Custom value types defined by the application.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,9 +11,8 @@ use crate::value::{Custom, CustomType};
 use super::command::Replica;
 use super::map::{Codec, CodecError, MessagePack};
 
-/// What [`Command`](super::Command)s of the application work on where commands of Redis do not fit: any type, one
-/// or many of it, each under a key. [`Replica::look`] shows it to a command, and [`Replica::change`] lets one
-/// change it.
+/// A custom value type, for [`Command`](super::Command)s whose data does not fit Redis' types. Each instance is stored
+/// under a key. A command reads it with [`Replica::look`] and modifies it with [`Replica::change`].
 ///
 /// ```
 /// use std::collections::{BTreeMap, VecDeque};
@@ -57,42 +56,43 @@ use super::map::{Codec, CodecError, MessagePack};
 /// # }
 /// ```
 ///
-/// It lies in memory as it is, on every node, and is written down where a checkpoint or another node needs it. To
-/// everybody else it is a value like others: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN .. TYPE`
-/// work on it, and so does `maxmemory`, whose policy may evict it. `GET` and its like answer `WRONGTYPE`.
+/// Every node holds the value in memory as a Rust value, and serializes it when a checkpoint or another node needs it.
+/// Generic commands treat it like any other value: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN ..
+/// TYPE` work, and the `maxmemory` policy may evict it. Typed commands such as `GET` reply `WRONGTYPE`.
 ///
-/// Equal states have to have equal bytes: a `BTreeMap` does, and a `HashMap` does not. It is written as a whole,
-/// while its core does nothing else: some 10 MB at most, and more of them instead.
+/// Equal states must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
+/// its core, so keep values under about 10 MB and spread larger data over several keys.
 ///
-/// All nodes know the same types before one is used. One that is given a value of a type that it lacks, or of a newer
-/// version, with a checkpoint, stops, and says so. `RESTORE` of such a value is an error on a node that lacks it: do not
-/// restore dumps while nodes know different types, or they differ, which `raft_digest_alarm` shows.
+/// Register a type on all nodes before using it. A node stops with an error if a checkpoint holds an unknown type or a
+/// newer version. `RESTORE` of such a value fails only on the nodes that lack the type, so do not restore dumps while
+/// nodes have different types: they would diverge and raise `raft_digest_alarm`.
 pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static {
-    /// What `TYPE` answers: letters, digits and `._-:`.
+    /// The name that `TYPE` returns. It may contain letters, digits and `._-:`.
     const NAME: &'static str;
 
-    /// Rises when [`State::encode`] writes something else. [`State::decode`] is given what older versions wrote.
+    /// The format version. Increase it when the output of [`State::encode`] changes. [`State::decode`] must still read
+    /// older versions.
     const VERSION: u32 = 1;
 
-    /// The state as bytes: MessagePack with the names of fields, unless said otherwise.
+    /// Serializes the state. The default is MessagePack with field names.
     ///
     /// # Errors
-    /// What of it cannot be written. There is to be nothing: a node that has to write it stops.
+    /// The state cannot be serialized. This must not happen: the node stops.
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         MessagePack::encode(self)
     }
 
-    /// The state that this `version`, or an older one, has written.
+    /// Deserializes bytes written by `version`, which is [`State::VERSION`] or older.
     ///
     /// # Errors
-    /// The bytes are none.
+    /// The bytes are not a valid state.
     fn decode(version: u32, bytes: &[u8]) -> Result<Self, CodecError> {
         let _ = version;
         MessagePack::decode(bytes)
     }
 
-    /// What nodes compare all the time, to notice where they differ: all of it, unless said otherwise. Nodes of
-    /// different versions have to give the same.
+    /// The bytes that nodes continuously compare to detect divergence. The default is the full encoding. The result
+    /// must be the same in all versions of the type.
     ///
     /// # Errors
     /// As [`State::encode`].
@@ -100,15 +100,15 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
         self.encode()
     }
 
-    /// Bytes that it takes, about, for `MEMORY USAGE` and `maxmemory`. Asked behind each change.
+    /// The approximate size in bytes, for `MEMORY USAGE` and `maxmemory`. Called after each change.
     fn memory(&self) -> usize {
         size_of::<Self>()
     }
 
-    /// Makes the type known to all nodes that this process starts from now on.
+    /// Registers the type for all nodes that this process starts from now on.
     ///
     /// # Errors
-    /// [`Error::Command`]: there is a type of this name, or it is no name.
+    /// [`Error::Command`] if the name is taken or invalid.
     fn register() -> Result<(), Error> {
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
         let is_name = !Self::NAME.is_empty() && Self::NAME.bytes().all(is_name_byte);
@@ -127,7 +127,7 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
 
 const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
 
-/// The type as the engine knows it.
+/// The engine's descriptor of the type.
 fn type_of<T: State>() -> &'static CustomType {
     const {
         &CustomType {
@@ -141,13 +141,13 @@ fn type_of<T: State>() -> &'static CustomType {
     }
 }
 
-/// A state in a value.
+/// Adapts a [`State`] to the engine's interface for custom values.
 struct StoredState<T>(T);
 
 fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
     match bytes {
         Ok(bytes) => out.extend_from_slice(&bytes),
-        // To go on would lose it.
+        // Continuing would lose the state.
         Err(reason) => unreachable!("a state of the application that cannot be written: {reason}"),
     }
 }
@@ -175,11 +175,11 @@ fn error_of(error: resp::Error) -> Error {
 }
 
 impl Replica<'_> {
-    /// Shows the state under a key, which has to be one of those that the command names, or any where it names
-    /// none; `None` where the key is absent.
+    /// Calls `look` with the state under `key`, or with `None` if the key is absent. If the command declares keys,
+    /// `key` must be one of them.
     ///
     /// # Errors
-    /// [`Error::Command`]: the key holds something else, or may not be read.
+    /// [`Error::Command`] if the key holds another type or may not be read.
     pub fn look<T: State, R>(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -188,7 +188,7 @@ impl Replica<'_> {
         let (mut look, mut output) = (Some(look), None);
         let result = self.0.look(key.as_ref(), &mut |custom| {
             let state = custom.map(Custom::get::<StoredState<T>>);
-            // `Some(None)` holds another type.
+            // `Some(None)` means that the key holds another type.
             if state.is_none_or(|state| state.is_some())
                 && let Some(look) = look.take()
             {
@@ -199,12 +199,12 @@ impl Replica<'_> {
         output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
     }
 
-    /// Changes the state under a key, of which the same holds as for [`Replica::look`]. An absent key gets the
-    /// default one first. What `change` has done stays, also where the command fails later.
+    /// Calls `change` with the state under `key`, creating the default state if the key is absent. The key is
+    /// restricted as for [`Replica::look`]. Changes are not rolled back if the command fails later.
     ///
     /// # Errors
-    /// [`Error::Command`]: the key holds something else, or may not be changed; memory is full; the command only
-    /// reads; the type is not registered.
+    /// [`Error::Command`] if the key holds another type or may not be written, memory is full, the command is
+    /// read-only, or the type is not registered.
     pub fn change<T: State, R>(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! Nodes inside this process: alone, three of them, and on their way down.
+//! Tests of embedded nodes: standalone, in a cluster, and during shutdown.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::sync::block_on;
 
 use super::*;
 
-/// Nodes with addresses, each with its directory.
+/// The addresses and data directories of a test cluster.
 struct Cluster {
     addresses: Vec<String>,
     folder: tempfile::TempDir,
@@ -140,7 +140,7 @@ fn a_session_orders_its_calls_and_keeps_its_state() {
         let node = start_standalone(&folder.path().join(cores.to_string()), cores);
         let session = node.session();
         let calls = (0..2000).map(|number: usize| match number % 4 {
-            // Writes, reads behind them, reads of other shards, and what the session answers.
+            // Writes, reads after them, multi-shard reads, and commands that need no shard.
             0 => session.execute(["SET", "k", &number.to_string()]),
             1 => session.execute(["GET", "k"]),
             2 => session.execute(["MGET", "k", "other", "third"]),
@@ -197,7 +197,7 @@ fn dropped_calls_are_released_and_block_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let node = start_standalone(folder.path(), 1);
     let session = node.session();
-    // Never answered: its place in the session's row must come free all the same.
+    // This call never completes, but its slot must be released anyway.
     let mut endless = session.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut endless).is_pending());
     let mut queued = session.execute(["SET", "never", "1"]);
@@ -209,7 +209,7 @@ fn dropped_calls_are_released_and_block_nothing() {
     assert!(poll_once(&mut endless).is_pending());
     let mut standalone = node.execute(["WAIT", "1", "0"]);
     assert!(poll_once(&mut standalone).is_pending());
-    // Calls are taken in order: once this is answered, the core has the others.
+    // Calls are dequeued in order: once this one completes, the core has the others.
     node.execute(["PING"]).wait().unwrap();
     let dropped = [&queued, &endless, &standalone].map(|call| match &call.stage {
         Stage::Sent(_, pending) => Arc::downgrade(pending),
@@ -397,7 +397,7 @@ fn three_embedded_nodes_replicate_and_fail_over() {
     assert_eq!(view.members.len(), 3);
     assert_eq!(view.leader_id, Some(view.node_id));
     assert_eq!(stopped.stop().wait(), Ok(()));
-    // One call waits for the next leader by itself, or says that it could not.
+    // A call waits for the next leader, or fails with a retryable error.
     let written = loop {
         match nodes[0].execute(["SET", "b", "1"]).wait() {
             Err(Error::Unavailable(_)) => {}
@@ -410,7 +410,7 @@ fn three_embedded_nodes_replicate_and_fail_over() {
     );
     assert!(nodes[0].execute(["SET", "b", "2"]).wait().unwrap().is_ok());
     assert_eq!(nodes[1].execute(["GET", "b"]).wait(), bytes("2"));
-    // The stopped one comes back as the member that it was.
+    // The stopped node restarts as the same member.
     let restarted = cluster.builder(leader).start().unwrap();
     restarted.ready().wait().unwrap();
     assert_eq!(restarted.cluster().node_id, view.node_id);
@@ -432,7 +432,6 @@ fn a_node_joins_another() {
     assert_eq!(second.execute(["GET", "a"]).wait(), bytes("1"));
 }
 
-/// What an application knows of its nodes is enough for them to begin.
 #[test]
 fn nodes_bootstrap_with_a_custom_discovery_source() {
     let cluster = Cluster::new(2);
@@ -467,7 +466,7 @@ fn watch_reports_voters_ticks_and_leader_changes() {
     let leader = nodes.iter().position(Node::is_leader).unwrap();
     let mut ticks = nodes[leader].watch().every(Duration::from_millis(1));
     assert!(ticks.any(|event| event == Event::Tick));
-    // Another one leads when this one has ended, and all hear of it.
+    // After the leader stops, the other nodes' watches report the new leader.
     nodes[leader].stop().wait().unwrap();
     assert_eq!(ticks.last(), None);
     let other = watches.iter_mut().enumerate().find(|(at, _)| *at != leader);

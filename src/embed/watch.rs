@@ -1,4 +1,4 @@
-//! What happens to a cluster, for an application that wants to hear of it.
+//! Cluster events for embedding applications.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,36 +15,36 @@ use crate::sync::block_on;
 
 use super::node::Node;
 
-/// What a [`Watch`] tells. Members are named by their addresses.
+/// An event from a [`Watch`]. Members are identified by address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node leads from now on.
+    /// This node has become the leader.
     Leads,
-    /// Another node leads, or none is known.
+    /// The leader has changed to another node, or to `None` if no leader is known.
     Follows(Option<String>),
-    /// A node has become a member; it may have no vote yet.
+    /// A node has become a member, possibly as a learner.
     Added(String),
-    /// A member has a vote from now on, or has none any more.
+    /// A member has become a voter (`true`) or a learner (`false`).
     Votes(String, bool),
-    /// A node is no member any more.
+    /// A member has been removed.
     Removed(String),
-    /// This node leads, and it is time: see [`Watch::every`]. In a partitioned cluster, only the first group's leader
-    /// is told.
+    /// The interval of [`Watch::every`] has elapsed, and this node is the leader. In a partitioned cluster, only the
+    /// first group's leader gets ticks.
     Tick,
-    /// A client has connected, see [`Watch::connections`]: its `CLIENT ID`, and its address.
+    /// A client has connected, with this `CLIENT ID` and address. See [`Watch::connections`].
     Connected(u64, String),
-    /// A client's connection has ended.
+    /// The client with this id has disconnected.
     Disconnected(u64),
-    /// So many connections more have come or gone, while nobody looked.
+    /// This many connection events were dropped because the watch was not polled in time.
     Overlooked(u64),
 }
 
-/// What happens to a node's cluster, as the node sees it: from [`Node::watch`]. An iterator for threads, and
-/// [`Watch::next_event`] for tasks. It ends with the node.
+/// Cluster events as one node sees them, from [`Node::watch`]. Use it as a blocking iterator, or await
+/// [`Watch::next_event`]. It ends when the node stops.
 ///
-/// It compares what is with what was when it last looked, some ten times a second: who looks seldom hears of
-/// the outcome alone, and nothing piles up but connections, if they are asked for. For what must not happen twice, do not go by what leads here:
-/// write something instead.
+/// Events come from comparing the node's view of the cluster with the previous one, about ten times a second. A slow
+/// consumer sees only the net change; only connection events, if enabled, are buffered. Do not rely on leadership
+/// events for actions that must happen only once: use a write instead.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -66,7 +66,7 @@ pub struct Watch {
     connection_events: Option<Arc<ConnectionEvents>>,
 }
 
-/// What was told.
+/// The cluster state that was last reported.
 #[derive(Default)]
 struct ReportedView {
     is_leader: bool,
@@ -87,28 +87,28 @@ impl Watch {
         }
     }
 
-    /// Also tells [`Event::Tick`] while this node leads, as often as said and at most ten times a second. One
-    /// that nobody was there for is not made up for.
+    /// Also emits [`Event::Tick`] at this interval while this node is the leader, at most ten times a second. Missed
+    /// ticks are skipped.
     pub fn every(mut self, time: Duration) -> Watch {
         self.tick = Some(time);
         self
     }
 
-    /// Also tells of each client's connection to this node that is opened or closed from now on: those of Redis
-    /// clients, not the application's own sessions.
+    /// Also reports Redis clients that connect to or disconnect from this node from now on. The application's sessions
+    /// are not reported.
     pub fn connections(mut self) -> Watch {
         self.connection_events = Some(self.node.watch_connections());
         self
     }
 
-    /// The next event; `None` when the node has ended.
+    /// Returns the next event, or `None` once the node has stopped.
     pub async fn next_event(&mut self) -> Option<Event> {
         poll_fn(|context| self.poll(context)).await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         if self.events.is_empty() {
-            // First, so that nothing is missed in between.
+            // Register the waker first, so that no update is missed.
             self.node.wake_at_next_view(context.waker());
             if Pin::new(&mut self.ended).poll(context).is_ready() {
                 return Poll::Ready(None);
@@ -186,7 +186,7 @@ impl ReportedView {
 impl Iterator for Watch {
     type Item = Event;
 
-    /// Not for threads that run an executor.
+    /// Blocks, so do not call it from async code.
     fn next(&mut self) -> Option<Event> {
         block_on(self.next_event())
     }

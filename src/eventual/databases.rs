@@ -28,18 +28,18 @@ const LOADING: Error = Error::fixed(
 pub struct Eventual {
     pub(super) core: usize,
     pub(super) layout: Layout,
-    /// Of the replica's hash tables.
+    /// Seed of the replica's hash tables.
     seed: u64,
     /// Bit n is set if database n is eventual.
     databases: u16,
-    /// On a core with a shard, while any database is eventual.
+    /// Present on a core with a shard, while any database is eventual.
     pub(super) replica: Option<Box<Replica>>,
-    /// On the Raft core of a cluster.
+    /// Present on the Raft core of a cluster.
     pub(super) sync: Option<Rc<Exchange>>,
     pub(super) status: SyncStatus,
-    /// Raft core: the last that was sent to the cores.
+    /// Raft core: the status last broadcast to the cores.
     sent_status: Option<SyncStatus>,
-    /// For the replicas of other cores, by core.
+    /// Commands for other cores' replicas, indexed by core.
     pub(super) outbox: Vec<Commands>,
     /// Commands of other cores that have not run yet.
     pub(super) inbox: VecDeque<Commands>,
@@ -84,7 +84,7 @@ impl Eventual {
         self.databases >> db & 1 != 0
     }
 
-    /// Whether any is.
+    /// Whether any database is eventual.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.databases != 0
@@ -97,7 +97,7 @@ impl Eventual {
             return;
         }
         if !self.is_enabled() {
-            // Until the Raft core says otherwise.
+            // Assume loading until the Raft core reports the status.
             self.status.is_loading = true;
         }
         self.databases = databases;
@@ -122,7 +122,7 @@ impl Eventual {
         }
     }
 
-    /// Handles a message of core `from`.
+    /// Handles a message from core `from`.
     pub fn receive(&mut self, from: usize, message: Message) {
         match message {
             Message::Commands(commands) => self.inbox.push_back(*commands),
@@ -151,7 +151,7 @@ impl Eventual {
         }
     }
 
-    /// Raft core, about ten times a second: drives the sync, and tells the cores its state.
+    /// Raft core, about ten times a second: drives the sync and broadcasts its status to the cores.
     pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
         if !self.is_enabled() || self.core != self.layout.raft_core {
             return;
@@ -186,7 +186,7 @@ impl Eventual {
         self.sync.as_ref().is_some_and(|sync| sync.has_requests())
     }
 
-    /// In how many ms changes are sent next, if there may be some.
+    /// Milliseconds until the next push of changes, or `None` if this core pushes none.
     pub fn next_sync_ms(&self) -> Option<u64> {
         let sends = self.replica.is_some() && self.status.has_peers;
         sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
@@ -201,7 +201,7 @@ impl Eventual {
         }
     }
 
-    /// Whether this node is out of memory, or another one that would have to take a write too.
+    /// Whether this node, or a peer that would also have to store a write, is out of memory.
     #[inline]
     pub(super) fn is_out_of_memory(&self) -> bool {
         self.is_full || self.status.is_full

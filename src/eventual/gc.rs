@@ -15,8 +15,8 @@ use super::replica::Replica;
 use super::state::{State, Times};
 
 impl Replica {
-    /// Removes keys that are past their expiry, as far as `budget` looks bring it: 0 are left where there may be
-    /// more. Answers what changed, of the events that are `events`.
+    /// Removes expired keys within `budget` checks. If the budget reaches 0, more keys may be due. Returns the changes
+    /// that match `events`.
     pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: Events) -> Vec<Change> {
         self.sink.set_filter(events);
         let databases = self.databases;
@@ -32,7 +32,7 @@ impl Replica {
                 if !WriteHandle::new(database, &mut self.sink, db, now_ms, 0).remove_expired(key) {
                     continue;
                 }
-                // What all nodes know alike leaves all of them without a word.
+                // An unchanged key that all nodes have expires on each of them, and needs no tombstone.
                 let is_known = times.newest <= self.purged_up_to;
                 let was_changed = metadata.key_meta.remove(&hash).is_some();
                 if self.has_peers && (was_changed || !is_known) {
@@ -43,9 +43,9 @@ impl Replica {
         self.sink.take()
     }
 
-    /// Removes the oldest keys, until about `bytes` bytes are free or it has taken long: of those that `volatile_only`
-    /// alone, where only these may go. The other nodes do the same. Answers what changed, and how many bytes it
-    /// freed: 0 where no key may go.
+    /// Evicts the oldest keys until about `bytes` are freed or the step limit is reached; with `volatile_only`, only
+    /// keys with an expiry. The eviction propagates to the other nodes. Returns the changes and the bytes freed, which
+    /// are 0 if no key is evictable.
     pub fn evict(
         &mut self,
         bytes: u64,
@@ -68,8 +68,8 @@ impl Replica {
         (self.sink.take(), freed)
     }
 
-    /// Raises the floor of a database to where it takes about one key in sixteen: of eviction, nothing has to be
-    /// remembered but that. Answers whether there are any keys.
+    /// Raises one database's floor over about a sixteenth of its keys, which evicts them without tombstones. Returns
+    /// false if there are no keys.
     fn raise_floor_for_eviction(&mut self) -> bool {
         let Some(db) = self.pick_database(false) else {
             return false;
@@ -87,7 +87,7 @@ impl Replica {
         true
     }
 
-    /// As [`Replica::evict`], of keys that expire. Each is remembered, as a floor would take the others, too.
+    /// [`Replica::evict`] for keys with an expiry. Each gets a tombstone, because a floor would also delete other keys.
     fn evict_volatile(&mut self, bytes: u64, now_ms: u64) -> (Vec<Change>, u64) {
         let (mut freed, mut evicted) = (0, 0);
         for _ in 0..DATABASES {
@@ -115,7 +115,7 @@ impl Replica {
         (self.sink.take(), freed)
     }
 
-    /// A database, each key as likely as any other.
+    /// Picks a random database, weighted by key count.
     fn pick_database(&mut self, volatile_only: bool) -> Option<usize> {
         let count = |replica: &Replica, db: usize| match volatile_only {
             true => replica.keyspace.db(db).volatile(),
@@ -135,7 +135,7 @@ impl Replica {
         })
     }
 
-    /// Takes a key out as if its time had come now.
+    /// Evicts a key as if it had just expired.
     fn evict_one(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
         let metadata = &mut self.metadata_by_db[db];
@@ -156,8 +156,8 @@ impl Replica {
         }
     }
 
-    /// Forgets deletes that came before `purge_before_ms` of the steady clock, which every node has: looks at one in 64 of
-    /// all. Answers up to which stamp deletes are forgotten.
+    /// Purges tombstones created before `purge_before_ms` (steady clock), which every node has. Each call examines about 1/64
+    /// of all tombstones. Returns the stamp up to which tombstones are purged.
     pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
         let before_s = (before_ms / 1000) as u32;
         let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
@@ -198,18 +198,18 @@ impl Replica {
         self.purged_up_to
     }
 
-    /// Another node was emptied up to here.
+    /// Raises a database's floor after a flush or eviction, and starts a sweep of the keys below it.
     pub(super) fn raise_floor(&mut self, db: u8, floor: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         if floor <= metadata.floor {
             return;
         }
         metadata.floor = floor;
-        // From the start, where one is under way.
+        // Restarts a sweep that is in progress.
         metadata.sweep = Some(0);
     }
 
-    /// Goes on with removing what lies below a floor. Answers what changed, and whether there is more to do.
+    /// Continues removing keys below a floor. Returns the changes, and whether there may be more to do.
     pub fn sweep(&mut self, now_ms: u64, events: Events) -> (Vec<Change>, bool) {
         if self.metadata_by_db.iter().all(|one| one.sweep.is_none()) {
             return (Vec::new(), false);
@@ -219,7 +219,7 @@ impl Replica {
         (self.sink.take(), true)
     }
 
-    /// Answers how many bytes are free now that were not.
+    /// Returns the bytes freed.
     fn sweep_step(&mut self, now_ms: u64) -> u64 {
         let Some(db) = self
             .metadata_by_db
@@ -242,7 +242,7 @@ impl Replica {
         bytes.saturating_sub(self.keyspace.db(db).bytes()) as u64
     }
 
-    /// Takes out what lies below the floor of a database, of one key.
+    /// Removes the parts of one key that are at or below its database's floor.
     fn sweep_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
         let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
         let database = self.keyspace.db_mut(db);
@@ -254,7 +254,7 @@ impl Replica {
             metadata.key_meta.remove(&hash);
             return;
         }
-        // Of a counter, something began later.
+        // The key is a counter with a part that started above the floor.
         let before = metadata.state_of(hash, entry);
         let mut state = before.clone();
         state.merge(&State::deleted_before(metadata.floor.next()));
@@ -263,7 +263,7 @@ impl Replica {
         }
     }
 
-    /// The same of the keys that a command names: it finds what will stay.
+    /// Sweeps a command's keys ahead of the background sweep, so that the command sees no flushed data.
     #[cold]
     pub(super) fn sweep_command_keys(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
         self.sink.set_filter(Events::NONE);

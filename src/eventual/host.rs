@@ -39,10 +39,11 @@ pub trait Host: Listener + Outbox<Message> {
     /// Adds a command of a client of this core to the slow log, if it took long enough.
     fn log_slow(&mut self, request: Request<'_>, us: Option<u64>, session: &Session);
 
-    /// The same for a client of another core.
+    /// Like [`Host::log_slow`], for a client of another core.
     fn log_slow_remote(&mut self, spec: &Spec, args: Args<'_>, us: Option<u64>, caller: &Caller);
 
-    /// Asks cores, and gives `local` and their answers to `join`. Its reply goes to this client and place.
+    /// Sends `requests` to their cores and passes `local` and their responses to `join`. The reply goes to `to`: a
+    /// client id and a reply sequence number.
     fn scatter(
         &mut self,
         to: (u64, u32),
@@ -68,34 +69,34 @@ pub enum Message {
 /// A core's changes, and its state.
 pub struct CoreChanges {
     pub(super) records: Vec<u8>,
-    /// Tombstones up to here are collected; `tombstones` remain.
+    /// Tombstones up to this stamp are purged.
     pub(super) purged_up_to: Stamp,
     pub(super) tombstones: usize,
     /// The core is out of memory.
     pub(super) is_full: bool,
 }
 
-/// A question to one core's replica.
+/// A request to one core's replica.
 #[derive(Debug, Clone)]
 pub enum ReplicaRequest {
-    /// Its part of a command, encoded as a mutation.
+    /// The core's part of a command, encoded as a mutation.
     Part(Vec<u8>, Caller),
-    /// A request of another node.
+    /// A request on behalf of the sync with another node.
     Peer(SyncRequest),
 }
 
-/// The answer to a [`ReplicaRequest`].
+/// The response to a [`ReplicaRequest`].
 #[derive(Debug)]
 pub enum ReplicaResponse {
-    /// With the core that answers.
+    /// The responding core and its reply.
     Part(usize, Reply<'static>),
     Peer(Vec<u8>),
 }
 
-/// Takes each core's answer to another node.
+/// Delivers every core's response to the sync task.
 type PeerSender = oneshot::Sender<Vec<Vec<u8>>>;
 
-/// How the answers of several cores become one.
+/// How the responses of several cores are combined.
 #[derive(Debug, Clone)]
 pub enum Join {
     Combined(Combine),
@@ -105,7 +106,7 @@ pub enum Join {
 }
 
 impl Join {
-    /// The client's reply. Answers for another node are sent instead, and the reply is null.
+    /// Builds the client's reply. Responses for another node are sent instead, and the reply is null.
     pub fn finish(&self, responses: impl Iterator<Item = ReplicaResponse>) -> Reply<'static> {
         let (mut parts, mut for_peer) = (Vec::new(), Vec::new());
         for response in responses {

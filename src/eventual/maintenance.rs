@@ -14,7 +14,7 @@ use super::databases::Runner;
 use super::host::{CoreChanges, Host, Join, Message, ReplicaRequest};
 use super::merging::SyncRequest;
 
-/// Of `maxmemory`, what eventual databases leave free: 1 in 64. So their keys go before those with a log.
+/// Eventual databases start evicting 1/64 below `maxmemory`, so their keys are evicted before replicated keys.
 const HEADROOM_DIVISOR: u64 = 64;
 
 impl<H: Host> Runner<'_, H> {
@@ -34,7 +34,7 @@ impl<H: Host> Runner<'_, H> {
         budget == 0 || is_sweeping || is_evicting || has_unsent
     }
 
-    /// Removes the oldest keys where memory is full, as `maxmemory-policy` allows.
+    /// Evicts the oldest keys when memory is full, as `maxmemory-policy` allows.
     fn evict(&mut self, now_ms: u64) -> bool {
         let limit = self.config.memory_bytes_max(memory::total_bytes());
         let in_use = self.host.used_bytes(|| self.state.stats().bytes);
@@ -49,7 +49,7 @@ impl<H: Host> Runner<'_, H> {
             && replica.stats().bytes as u64
                 <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
         {
-            // Keys with a log make room, which hold the most.
+            // Replicated keys use most of the memory, so eviction is left to them.
             self.state.is_full = false;
             return false;
         }
@@ -81,7 +81,7 @@ impl<H: Host> Runner<'_, H> {
         if !has_more {
             let every_ms = self.config.eventual_sync_ms();
             self.state.next_push_ms = steady_ms + every_ms;
-            // Whoever was away hears of it with the next sign.
+            // Resend the floors once per heartbeat interval, for peers that missed them.
             if steady_ms / EVENTUAL_HEARTBEAT_MS != (steady_ms + every_ms) / EVENTUAL_HEARTBEAT_MS {
                 replica.encode_floors(&mut records);
             }
@@ -98,7 +98,7 @@ impl<H: Host> Runner<'_, H> {
         has_more
     }
 
-    /// Answers a question of another node, from this core's replica.
+    /// Serves a sync request from this core's replica.
     pub(super) fn serve_sync_request(&mut self, request: &SyncRequest) -> Vec<u8> {
         let now_ms = self.state.now_ms(self.now_ms);
         let events = self.host.wanted_events();

@@ -1,4 +1,4 @@
-//! What a replica tells other nodes of its keys, and what it takes of theirs.
+//! Lists and encodes a replica's keys for other nodes, and merges their records.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,41 +13,41 @@ use super::record::{self, Record, RecordKey};
 use super::replica::{Replica, number_of};
 use super::state::{State, Times};
 
-/// Of a value so many bytes count where nodes compare, with its length and its stamps.
+/// A key's fingerprint covers this many leading bytes of its value, plus the length and the stamps.
 const COMPARED_BYTES: usize = 64;
 
-/// What a node asks its own replicas for another node.
+/// A request from the sync task to this node's replicas.
 #[derive(Debug, Clone)]
 pub enum SyncRequest {
-    /// What there is in a slice of the order of scans, as [`items`] reads it. Of deletes, those behind a stamp.
+    /// Lists a slice of the scan order, in the format of [`items`]. Includes only tombstones newer than the stamp.
     List(OrderSlice, Stamp),
-    /// The records of keys at these places: a database and a place (8 bytes) each.
+    /// Fetches the records of keys, each given as a database (1 byte) and a scan position (8 bytes).
     Fetch(Bytes),
-    /// That these records be taken.
+    /// Merges these records.
     Merge(Bytes),
 }
 
 /// Bytes of an [`Item`].
 pub const ITEM_BYTES: usize = 29;
 
-/// One key in a list.
+/// The summary of one key that anti-entropy compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Item {
     pub db: u8,
     pub position: u64,
-    /// Of a counter, `COUNTER_STAMP`.
+    /// `COUNTER_STAMP` for a counter.
     pub written: Stamp,
-    /// Another one where anything differs.
+    /// A hash of the key's state.
     pub fingerprint: u64,
-    /// Bytes that its record has, about.
+    /// The approximate size of the key's record.
     pub bytes: u32,
 }
 
-/// Instead of when it was written: each node may know what was added that the other does not.
+/// Replaces a counter's write stamp, so that both nodes send theirs: each may have increments that the other lacks.
 const COUNTER_STAMP: Stamp = Stamp::END;
 
 impl Item {
-    /// Whether a node that has `other` of the key has to hear of this one, where they differ.
+    /// Whether to send this version of a key to a node that has the differing version `other`.
     pub fn should_send(&self, other: &Item) -> bool {
         self.written >= other.written || other.written == COUNTER_STAMP
     }
@@ -61,7 +61,7 @@ impl Item {
     }
 }
 
-/// The items of a list; a cut one is left out.
+/// Decodes a list of items, ignoring a truncated one at the end.
 pub fn items(list: &[u8]) -> impl Iterator<Item = Item> {
     let (items, _) = list.as_chunks::<ITEM_BYTES>();
     items.iter().map(|item| {
@@ -80,7 +80,7 @@ pub fn items(list: &[u8]) -> impl Iterator<Item = Item> {
     })
 }
 
-/// A number that is another one where states differ.
+/// Hashes a key's state for comparison between nodes.
 fn fingerprint(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
     let mut bytes = Vec::with_capacity(128);
     let length = text.len() as u64;
@@ -101,7 +101,7 @@ fn fingerprint(times: Times, counter: Option<&Counter>, text: &[u8]) -> u64 {
 }
 
 impl Replica {
-    /// Appends what there is in a slice, behind `since` of what is gone. O(keys of the slice).
+    /// Appends an item for each key in `slice`, and for each tombstone newer than `since`. O(keys of the slice).
     pub fn list(&mut self, slice: OrderSlice, since: Stamp, now_ms: u64, out: &mut Vec<u8>) {
         let (metadata_by_db, hasher, databases) =
             (&self.metadata_by_db, &self.hasher, self.databases);
@@ -120,7 +120,7 @@ impl Replica {
                 .and_then(|one| one.counter.as_deref());
             let text = entry.string().map(|text| text.as_bytes());
             let state_hash = match is_expired {
-                // As of one that is gone.
+                // An expired key must match its tombstone on another node.
                 true => fingerprint(times, None, b""),
                 false => fingerprint(times, counter, &text.unwrap_or_default()),
             };
@@ -151,7 +151,7 @@ impl Replica {
         }
     }
 
-    /// Appends the records of what is asked for.
+    /// Appends the records of the requested keys.
     pub fn fetch(&self, positions: &[u8], out: &mut Vec<u8>) {
         let (positions, _) = positions.as_chunks::<9>();
         for [db, position @ ..] in positions {
@@ -165,7 +165,7 @@ impl Replica {
         }
     }
 
-    /// Appends the record of a key, of which something may be known.
+    /// Appends the record of a key or its tombstone, if either exists.
     fn encode_key(&self, db: u8, hash: Hash64, out: &mut Vec<u8>) {
         let metadata = &self.metadata_by_db[usize::from(db)];
         let table = self.keyspace.db(db.into()).table();
@@ -184,7 +184,7 @@ impl Replica {
         }
     }
 
-    /// Appends records of what has changed here, about `bytes_max` bytes. Answers whether there is more.
+    /// Appends about `bytes_max` bytes of records for changed keys. Returns whether more remain.
     pub fn encode_changes(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         if self.unsent.is_empty() {
             for (db, metadata) in (0..).zip(&mut self.metadata_by_db) {
@@ -201,7 +201,7 @@ impl Replica {
         !self.unsent.is_empty()
     }
 
-    /// Appends how far databases were emptied.
+    /// Appends a record for each database that has a floor.
     pub fn encode_floors(&self, out: &mut Vec<u8>) {
         for (db, metadata) in (0..).zip(&self.metadata_by_db) {
             if metadata.floor > Stamp::default() {
@@ -214,10 +214,10 @@ impl Replica {
         }
     }
 
-    /// Takes records of another node. Answers what changed here, of the events that are `events`.
+    /// Merges another node's records. Returns the local changes that match `events`.
     ///
     /// # Errors
-    /// Where they are none: nothing is changed then.
+    /// The records are malformed. Nothing is changed.
     pub fn merge_records(
         &mut self,
         records: &[u8],
@@ -254,7 +254,7 @@ impl Replica {
         if entry.is_none() && tombstone.is_none() {
             let is_below = theirs.times.written <= metadata.floor
                 && theirs.starts().all(|started| started <= metadata.floor);
-            // Floors are told by themselves. And a delete that this node has forgotten stays forgotten.
+            // Floors propagate in their own records, and a purged tombstone is not recreated.
             if is_below || !theirs.has_data() && theirs.times.newest <= self.purged_up_to {
                 return;
             }
@@ -275,11 +275,11 @@ impl Replica {
             merged.merge(&State::deleted_before(metadata.floor.next()));
         }
         match tombstone {
-            // The last delete is known.
+            // The tombstone records the last delete.
             Some(_) => merged.merge(&theirs),
             None => merged.merge_after_purge(&theirs, self.purged_up_to),
         }
-        // Whoever said it is to know what is known here.
+        // If the merged state has more than the sender's, send it back.
         let sender_is_stale =
             merged.times.written > theirs.times.written || merged.parts != theirs.parts;
         if sender_is_stale && self.has_peers {
@@ -290,7 +290,7 @@ impl Replica {
         }
     }
 
-    /// Has a key be as the state says.
+    /// Writes a merged state to the keyspace and the metadata.
     pub(super) fn store(
         &mut self,
         (db, slot): (u8, u16),
@@ -322,7 +322,7 @@ impl Replica {
         let is_counter = !state.parts.is_empty();
         let base = state.value.as_deref().map(number_of);
         let counter = match base {
-            // A text that was set at the same moment.
+            // A concurrent `SET` wrote a non-integer, so the key is not a counter.
             Some(None) => None,
             base => is_counter.then(|| {
                 Box::new(Counter {
@@ -351,7 +351,7 @@ fn has_part(state: &State, id: u64) -> bool {
     parts.binary_search_by_key(&id, |part| part.id).is_ok()
 }
 
-/// Appends the record of a key that is here.
+/// Appends the record of an existing key.
 fn put_entry(metadata: &Metadata, db: u8, hash: Hash64, entry: EntryRef<'_>, out: &mut Vec<u8>) {
     let key = entry.key();
     let (position, times) = ((slot_of(key), db), metadata.times_of(hash, entry));

@@ -9,7 +9,7 @@ use crate::keyspace::{EntryRef, Hash64};
 use super::Stamp;
 use super::state::{Part, State, Times};
 
-/// Of a key that was changed since it was set. What the entry has for a version is when that was last.
+/// Extra metadata of a key that was modified after its last `SET`. The entry's version is its newest stamp.
 #[derive(Debug, Clone, Default)]
 pub struct KeyMeta {
     pub written: Stamp,
@@ -20,23 +20,23 @@ pub struct KeyMeta {
 /// A number that several nodes may add to. The entry has the sum.
 #[derive(Debug, Clone, Default)]
 pub struct Counter {
-    /// What it was set to; `None` where it began with nothing.
+    /// The value of the last `SET`; `None` if an increment created the key.
     pub base: Option<i64>,
-    /// Id of the part that this replica adds to; 0: it has none.
+    /// The id of the part that this replica increments, or 0 if it has none.
     pub local_id: u64,
-    /// By id.
+    /// Sorted by id.
     pub parts: Vec<Part>,
 }
 
-/// A key that is gone.
+/// The record of a deleted or expired key.
 #[derive(Debug, Clone, Copy)]
 pub struct Tombstone {
     pub written: Stamp,
     pub touched: Stamp,
-    /// Unix ms; 0: it was deleted.
+    /// Unix ms; 0 if the key was deleted explicitly.
     pub expires_at_ms: u64,
     pub slot: u16,
-    /// When this replica heard of it, in s of the steady clock.
+    /// When this replica created the tombstone, in seconds of the steady clock.
     pub since_s: u32,
 }
 
@@ -55,19 +55,19 @@ impl Tombstone {
     }
 }
 
-/// The books of a database.
+/// The CRDT metadata of one database.
 #[derive(Default)]
 pub struct Metadata {
     pub key_meta: HashMap<Hash64, KeyMeta, FixedState>,
-    /// In the order of scans ([`Hash64::sort_key`]).
+    /// Keyed by scan position ([`Hash64::sort_key`]).
     pub tombstones: BTreeMap<u64, Tombstone>,
-    /// What began up to here is gone.
+    /// Values and counter parts that started at or before this stamp are deleted.
     pub floor: Stamp,
-    /// The newest stamp there ever was.
+    /// The newest stamp seen.
     pub newest: Stamp,
-    /// Where the search for keys below a floor that came from another node goes on, in the order of scans.
+    /// The scan cursor of the sweep that removes keys below the floor, while one is in progress.
     pub sweep: Option<u64>,
-    /// Keys that the other nodes are to hear of.
+    /// Keys to push to the other nodes.
     pub changed: HashSet<Hash64, FixedState>,
 }
 
@@ -88,7 +88,7 @@ impl Metadata {
         }
     }
 
-    /// The times of a key that is there.
+    /// The stamps and expiry of an existing key.
     #[inline]
     pub fn times_of(&self, hash: Hash64, entry: EntryRef<'_>) -> Times {
         let newest = Stamp(entry.version());
@@ -101,7 +101,7 @@ impl Metadata {
         }
     }
 
-    /// Up to where a floor has to rise to take all of a key.
+    /// The newest start stamp of a key's value and counter parts. A floor at this stamp deletes the whole key.
     pub fn latest_start(&self, hash: Hash64, entry: EntryRef<'_>) -> Stamp {
         let meta = self.key_meta(hash);
         let counter = meta.and_then(|one| one.counter.as_deref());
@@ -110,7 +110,7 @@ impl Metadata {
         parts.map(|part| part.started).fold(written, Stamp::max)
     }
 
-    /// All that is known of a key that is there.
+    /// The full CRDT state of an existing key.
     pub fn state_of(&self, hash: Hash64, entry: EntryRef<'_>) -> State {
         let counter = self.key_meta(hash).and_then(|one| one.counter.as_deref());
         let text = || entry.string().map(|text| text.as_bytes().into_owned());

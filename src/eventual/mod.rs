@@ -17,7 +17,7 @@
 //! - A write is newer than all that its node knows of the key, whatever the clocks say.
 //! - Nothing of an eventual database is logged, and nothing here waits for Raft.
 //!
-//! Not done here: which commands are allowed (`command/eventual.rs`), since scripts ask that too.
+//! `command/eventual.rs` decides which commands are allowed, because scripts need that check too.
 
 mod databases;
 mod gc;

@@ -1,18 +1,18 @@
-//! What is known of keys, as nodes tell each other.
+//! The wire format of a key's CRDT state.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 4 | length of the rest |
 //! | 2 | slot of the key |
 //! | 1 | database |
-//! | 1 | flags: 1 the key follows, else its place; 2 a value is at the end; 4 this is the floor of the database |
+//! | 1 | flags: 1 the key follows, else its position; 2 a value is at the end; 4 this is the floor of the database |
 //! | 8 each | stamps: written, touched, newest; when it expires, Unix ms |
-//! | .. | the key behind its length (4 bytes), or its place in the order of scans (8 bytes) |
+//! | .. | the key's length (4 bytes) and the key, or its scan position (8 bytes) |
 //! | 2 | number of parts of a counter |
-//! | 32 each | a part: id, when it began, changes, amount |
+//! | 32 each | a part: id, start stamp, changes, amount |
 //! | .. | the value, where there is one |
 //!
-//! All numbers are little-endian. Of a key that is gone its place is enough: a hash that no other key has.
+//! All numbers are little-endian. A tombstone is identified by its scan position, a hash that no other key has.
 
 use crate::limits::DATABASES;
 use crate::slot::SLOTS;
@@ -25,17 +25,17 @@ const HAS_KEY: u8 = 1;
 const HAS_VALUE: u8 = 2;
 const IS_FLOOR: u8 = 4;
 
-/// Which key it is.
+/// Identifies the subject of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordKey<'r> {
     Key(&'r [u8]),
-    /// As [`Hash64::sort_key`](crate::keyspace::Hash64::sort_key).
+    /// The key's scan position: [`Hash64::sort_key`](crate::keyspace::Hash64::sort_key).
     Position(u64),
-    /// None: everything up to `written` is gone.
+    /// The database's floor: everything up to `written` is deleted.
     Floor,
 }
 
-/// What is known of one key, or of a database.
+/// The state of one key, or a database's floor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record<'r> {
     pub slot: u16,
@@ -85,10 +85,10 @@ pub fn put(
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The records in `bytes`, of which those that `is_wanted` by their slot and database.
+/// Decodes the records whose slot and database satisfy `is_wanted`, and all floors.
 ///
 /// # Errors
-/// Where they are cut, or none.
+/// The input is truncated or malformed.
 pub fn read(
     bytes: &[u8],
     is_wanted: impl Fn(u16, u8) -> bool,
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(records[0].state.value, Some(b"value".to_vec()));
         assert!(records.iter().all(|record| record.state.times == times));
         assert!(records.iter().all(|record| record.state.parts == parts));
-        // Whoever has other slots hears of floors alone.
+        // Floors bypass the slot filter.
         assert_eq!(read(&bytes, |_, _| false).unwrap().len(), 1);
         for cut in 1..bytes.len() {
             let found = read(&bytes[..cut], |_, _| true);

@@ -18,7 +18,7 @@ use super::Stamp;
 use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
 use super::state::{Part, State, Times};
 
-/// What the books need to hear of.
+/// The events that update the CRDT metadata.
 pub(super) const METADATA_EVENTS: Events = Events::of(&[
     Event::Created,
     Event::Written,
@@ -35,23 +35,23 @@ pub struct Replica {
     pub(super) metadata_by_db: Vec<Metadata>,
     pub(super) sink: ChangeSink,
     pub(super) rng: Rng,
-    /// This shard, and how many there are.
+    /// This shard's index, and the shard count.
     pub(super) shard: (usize, usize),
     /// Hashes keys as the keyspace does.
     pub(super) hasher: Table,
-    /// Deletes up to here are forgotten.
+    /// Tombstones up to this stamp are purged.
     pub(super) purged_up_to: Stamp,
-    /// Some node has forgotten deletes up to here: what is written now is newer.
+    /// The highest stamp up to which any node has purged tombstones. New writes are stamped above it.
     pub(super) purge_horizon: Stamp,
-    /// There are other nodes, who are to hear of changes.
+    /// Whether there are other nodes to push changes to.
     pub(super) has_peers: bool,
-    /// Where the search for deletes that may be forgotten goes on: database, and place.
+    /// Where tombstone GC resumes: database and scan position.
     pub(super) purge_cursor: (usize, u64),
-    /// Keys to be told, taken out of the books.
+    /// Keys taken from `Metadata::changed` and not yet pushed.
     pub(super) unsent: Vec<(u8, Hash64)>,
     /// Which databases are eventual: bit n for database n.
     pub(super) databases: u16,
-    /// Up to where the command that runs empties a database; 0: up to all that there is.
+    /// The floor that the running `FLUSHDB` sets; 0 means above all existing keys.
     flush_floor: Stamp,
     changed_catalog: Option<Arc<Catalog>>,
     events: Vec<KeyEvent>,
@@ -63,33 +63,32 @@ pub struct Request<'r> {
     pub spec: &'static Spec,
     pub db: u8,
     pub args: Args<'r>,
-    /// The time that the nodes share, Unix ms.
+    /// The cluster's time, Unix ms.
     pub now_ms: u64,
     pub resp3: bool,
-    /// Whose rights bind what a script calls; `None`: nobody's do.
+    /// The user whose ACL rules restrict a script's calls; `None` means unrestricted.
     pub user: Option<Arc<User>>,
     pub is_memory_full: bool,
 }
 
-/// What a replica holds, for `INFO`.
+/// A replica's size, for `INFO`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplicaStats {
     pub keys: usize,
-    /// Deletes that are remembered.
     pub tombstones: usize,
-    /// Bytes of all of it, about.
+    /// Approximate memory use, including metadata.
     pub bytes: usize,
 }
 
 impl ReplicaStats {
-    /// With what another core holds.
+    /// Adds another core's figures.
     pub fn add(&mut self, other: ReplicaStats) {
         self.keys += other.keys;
         self.tombstones += other.tombstones;
         self.bytes += other.bytes;
     }
 
-    /// As `INFO` says it.
+    /// The `INFO` fields.
     pub fn fields(&self) -> [(String, String); 3] {
         let field = |name: &str, value: usize| (format!("eventual_{name}"), value.to_string());
         [
@@ -100,33 +99,32 @@ impl ReplicaStats {
     }
 }
 
-/// An event of a key of the command that runs.
+/// An event that the running command caused on a key.
 struct KeyEvent {
     hash: Hash64,
-    /// Of a key that is gone.
+    /// Set only if the key was deleted or expired.
     slot: u16,
     event: Event,
-    /// What was added, where the command adds.
+    /// The increment, for `INCR` and its variants.
     added: Option<i64>,
 }
 
-/// What a command finds of one of its keys, and what it makes of it.
+/// A key's state before the running command, updated by each of the command's events.
 struct KeyUpdate {
     hash: Hash64,
     slot: u16,
     times: Times,
-    /// What was there before this is gone, where there is nothing.
+    /// For a missing or expired key: all state older than this stamp is deleted.
     deleted_before: Stamp,
     exists: bool,
     is_changed: bool,
-    /// The counter began with this command.
     creates_counter: bool,
     changes: u64,
     amount: i64,
 }
 
 impl KeyUpdate {
-    /// Follows an event of the command that has this stamp.
+    /// Applies an event of the command with this stamp.
     fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
         let is_new = self.times.written == stamp;
         match (event.event, event.added) {
@@ -160,7 +158,7 @@ impl KeyUpdate {
     }
 }
 
-/// Hears for the books what a command does.
+/// Wraps a listener and records a command's events for the CRDT metadata.
 struct EventRecorder<'e, L> {
     listener: &'e mut L,
     events: &'e mut Vec<KeyEvent>,
@@ -170,7 +168,7 @@ struct EventRecorder<'e, L> {
 impl<L: Listener> Listener for EventRecorder<'_, L> {
     #[inline]
     fn wanted_events(&self) -> Events {
-        // A Redis that follows is sent what is in the log: nobody would take what is written down for it here.
+        // Redis replicas are fed from the log, so commands buffered for them here would never be drained.
         METADATA_EVENTS
             .or(self.listener.wanted_events())
             .without_propagation()
@@ -216,7 +214,7 @@ impl<L: Listener> Listener for EventRecorder<'_, L> {
 }
 
 impl Replica {
-    /// Shard `place.0` of `place.1`, empty; `seed` fixes the order of scans, the same on all nodes.
+    /// An empty replica for shard `shard.0` of `shard.1`. `seed` fixes the scan order, and is the same on all nodes.
     pub fn new(shard: (usize, usize), seed: u64) -> Replica {
         Replica {
             keyspace: Keyspace::new(seed),
@@ -238,7 +236,6 @@ impl Replica {
         }
     }
 
-    /// The keys, for looking at.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
@@ -265,7 +262,7 @@ impl Replica {
         }
     }
 
-    /// These databases are eventual from now on, bit n for database n. Those that are no more, or were not, are empty.
+    /// Sets which databases are eventual (bit n for database n), and empties those whose bit changes.
     pub fn set_databases(&mut self, databases: u16) {
         let changed = self.databases ^ databases;
         for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
@@ -276,7 +273,8 @@ impl Replica {
         self.databases = databases;
     }
 
-    /// There are other nodes or not. This one has forgotten deletes up to `purged_up_to`, and some node up to `purge_horizon`.
+    /// Applies the sync status: this node has purged tombstones up to `purged_up_to`, and some node up to
+    /// `purge_horizon`.
     pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
         if self.has_peers && !has_peers {
             for metadata in &mut self.metadata_by_db {
@@ -285,7 +283,7 @@ impl Replica {
             }
         }
         if has_peers && !self.has_peers {
-            // Of a node that was alone, nobody knows what it deleted.
+            // A node without peers keeps no tombstones, so all its earlier deletes count as purged.
             let newest = self.metadata_by_db.iter().map(|metadata| metadata.newest);
             self.purged_up_to = newest.fold(self.purged_up_to, Stamp::max);
         }
@@ -294,7 +292,7 @@ impl Replica {
         self.purge_horizon = self.purge_horizon.max(purge_horizon).max(self.purged_up_to);
     }
 
-    /// Runs a command on keys of this shard, and lets `on_reply` see its reply. `listener` hears of changes.
+    /// Runs a command on this shard's keys. Passes the reply to `on_reply` and the changes to `listener`.
     #[inline]
     pub fn run<L: Listener>(
         &mut self,
@@ -344,14 +342,14 @@ impl Replica {
                 on_reply(recorder.listener, reply);
             },
         );
-        // A script that is new is kept by way of the log.
+        // Discard catalog changes: a new script is stored through the log.
         self.changed_catalog = None;
         if !self.events.is_empty() {
             self.finish_write(db, stamp);
         }
     }
 
-    /// A stamp up to which all shards of this node are to empty a database now.
+    /// The floor that all shards of this node use for a `FLUSHDB` at `now_ms`.
     pub fn floor_at(&self, db: u8, now_ms: u64) -> Stamp {
         let (now, newest) = (
             Stamp::at(now_ms).last_of_ms(),
@@ -363,7 +361,7 @@ impl Replica {
         }
     }
 
-    /// As [`Replica::run`], of a command that empties a database up to `floor`.
+    /// [`Replica::run`] for a command that flushes a database up to `floor`.
     pub fn run_flush<L: Listener>(
         &mut self,
         request: Request<'_>,
@@ -373,7 +371,7 @@ impl Replica {
         on_reply: impl FnOnce(&mut L, &Reply<'_>),
     ) {
         let db = request.db;
-        // What is newer by far has its stamp from a clock that was ahead once.
+        // Keys far above the floor were stamped by a clock that ran ahead, and need tombstones of their own.
         let mut ahead = Vec::new();
         if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.plus_one_second() {
             let entries = self.keyspace.db(db.into()).table().iter();
@@ -387,7 +385,7 @@ impl Replica {
         self.run(request, catalog, listener, on_reply);
         self.flush_floor = Stamp::default();
         if self.metadata_by_db[usize::from(db)].floor < floor {
-            // There was nothing.
+            // The database was empty, so no flush event raised the floor.
             self.on_flush(db, floor);
         }
         for (hash, slot, times) in ahead {
@@ -396,7 +394,7 @@ impl Replica {
         }
     }
 
-    /// Looks at the keys of a write, and gives it a stamp: newer than all that is known of them.
+    /// Records the state of a write's keys, and returns a stamp newer than all of theirs.
     #[inline]
     fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
         if self.metadata_by_db[usize::from(db)].sweep.is_some() {
@@ -409,7 +407,7 @@ impl Replica {
         let purge_horizon = self.purge_horizon.max(metadata.floor);
         let mut stamp = Stamp::at(now_ms).max(purge_horizon.next());
         if !spec.has_keys() {
-            // What goes with the whole database is older.
+            // A flush is stamped no older than the keys that it removes.
             return match self.flush_floor {
                 Stamp(0) => stamp.max(metadata.newest),
                 floor => floor,
@@ -449,7 +447,7 @@ impl Replica {
         stamp
     }
 
-    /// Enters in the books what a command with this stamp has done.
+    /// Applies the recorded events of the command with this stamp to the metadata.
     fn finish_write(&mut self, db: u8, stamp: Stamp) {
         let (mut events, mut updates) = (
             std::mem::take(&mut self.events),
@@ -461,7 +459,7 @@ impl Replica {
                 self.on_flush(db, stamp);
                 continue;
             }
-            // Events come in the order of the keys, mostly.
+            // Events mostly arrive in key order, so the search starts at the last match.
             let indexes = (at..updates.len()).chain(0..at);
             if let Some(index) = { indexes }.find(|index| updates[*index].hash == one.hash) {
                 at = index;
@@ -515,7 +513,7 @@ impl Replica {
         metadata.key_meta.insert(update.hash, meta);
     }
 
-    /// Remembers that a key is gone, for as long as another node may not have heard of it.
+    /// Adds a tombstone, which is kept while another node may have missed the delete.
     pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: Times) {
         if !self.has_peers {
             return;
@@ -531,7 +529,7 @@ impl Replica {
         metadata.tombstones.insert(hash.sort_key(), tombstone);
     }
 
-    /// All keys of a database are gone.
+    /// Resets a database's metadata after a flush, keeping the tombstones above the floor.
     fn on_flush(&mut self, db: u8, floor: Stamp) {
         let metadata = &mut self.metadata_by_db[usize::from(db)];
         let floor = floor.max(metadata.floor);
@@ -547,7 +545,7 @@ impl Replica {
 }
 
 impl Counter {
-    /// Adds what a command of this replica did.
+    /// Adds a local command's increments to this replica's part.
     fn add(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
         if self.local_id == 0 {
             self.local_id = rng.number().max(1);
@@ -572,7 +570,7 @@ impl Counter {
     }
 }
 
-/// The number that a text is.
+/// Parses a counter's base value.
 pub(super) fn number_of(value: &[u8]) -> Option<i64> {
     parse_int(value)
 }

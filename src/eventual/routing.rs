@@ -18,9 +18,9 @@ use super::stamp::Stamp;
 /// Which cores have the keys of a command.
 enum Target {
     Core(usize),
-    /// Each shard is to do its part.
+    /// Every shard runs the command.
     All,
-    /// By the shard of each key.
+    /// The core of each key.
     Some(Vec<usize>),
     CrossSlot,
 }
@@ -40,7 +40,7 @@ pub const NO_LEVEL: Error = Error::fixed(
      with a log",
 );
 
-/// Commands that do for each key what they do for one.
+/// Multi-key commands whose keys are independent, so they can be split across cores.
 const BY_KEY: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 impl<H: Host> Runner<'_, H> {
@@ -186,7 +186,7 @@ impl<H: Host> Runner<'_, H> {
         }
     }
 
-    /// Answers a question that a core has scattered.
+    /// Serves a request that a core has scattered.
     pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
         match request {
             ReplicaRequest::Part(command, caller) => {
@@ -240,7 +240,7 @@ impl<H: Host> Runner<'_, H> {
         result
     }
 
-    /// Has every shard run a command without keys.
+    /// Runs a keyless command on every shard.
     fn scatter_to_all(&mut self, client: &mut Client, request: Request<'_>) -> Result<(), Error> {
         let Request { id, spec, args } = request;
         let (Route::ReadAll(combine) | Route::WriteAll(combine)) = spec.route else {
@@ -313,7 +313,7 @@ impl<H: Host> Runner<'_, H> {
         self.host.scatter((id, seq), join, local, requests);
     }
 
-    /// `FLUSHDB` for every shard, with the stamp up to which it goes: one for all.
+    /// Encodes a `FLUSHDB` with its floor, so that all shards use the same one.
     fn flush_command(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
         let now_ms = self.state.now_ms(self.now_ms);
         let floor = match &self.state.replica {
@@ -325,7 +325,7 @@ impl<H: Host> Runner<'_, H> {
         command
     }
 
-    /// `FLUSHALL`: has every shard flush the eventual databases. The log flushes the others.
+    /// `FLUSHALL`: flushes the eventual databases on every shard. The other databases are flushed through the log.
     pub fn flush_all(&mut self) {
         let Some(flushdb) = by_name(b"flushdb") else {
             return;
@@ -349,7 +349,7 @@ impl<H: Host> Runner<'_, H> {
     }
 }
 
-/// Up to where a share of `FLUSHDB` goes.
+/// The floor encoded in a scattered `FLUSHDB`.
 fn floor_in(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
     if spec.has_keys() || spec.name != "flushdb" {
         return None;
@@ -358,7 +358,7 @@ fn floor_in(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
     Some(Stamp(u64::from_le_bytes(floor)))
 }
 
-/// Arguments of a command that nobody sent.
+/// Empty arguments, for an internal command.
 pub fn no_args() -> Args<'static> {
     static NAME: [Span; 1] = [Span { start: 0, end: 0 }];
     Args::new(b"", &NAME)

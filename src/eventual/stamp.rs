@@ -1,39 +1,39 @@
-//! Stamps: when something was written, in an order that all nodes share.
+//! Stamps: hybrid timestamps that order writes the same way on all nodes.
 
-/// 2020-01-01, Unix ms: earlier clocks count as this.
+/// 2020-01-01 in Unix ms. Earlier times are clamped to it.
 const EPOCH_MS: u64 = 1_577_836_800_000;
 
-/// Later clocks count as this: some 270 years on.
+/// Later times are clamped to this offset, about 270 years.
 const MS_MAX: u64 = (1 << 43) - 1;
 
-/// Milliseconds, and what was written within one. It stands where the place in the log has the version of an
-/// entry, in the bits that take no room of their own there (`keyspace/entry/shape.rs`): 16 ms are a place, and
-/// each ms has 256 stamps. A key that is written more often goes ahead of the clock a little.
+/// Milliseconds and a logical counter. A stamp is stored as the entry's version, in the bits that fit inline
+/// (`keyspace/entry/shape.rs`): 16 ms map to one log index, and each ms has 256 stamps. A key that is written more
+/// often runs slightly ahead of the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// Above every stamp of a clock.
+    /// Greater than any stamp that a clock produces.
     pub const END: Stamp = Stamp(1 << 63);
 
-    /// The first one of a moment, Unix ms.
+    /// The first stamp of a Unix millisecond.
     #[inline]
     pub fn at(ms: u64) -> Stamp {
         let ms = ms.saturating_sub(EPOCH_MS).min(MS_MAX);
         Stamp((ms >> 4) << 24 | (ms & 15) << 8)
     }
 
-    /// The last one of its ms, as long as it has not gone ahead of the clock.
+    /// The last stamp of the same millisecond, unless this stamp has run ahead of the clock.
     pub fn last_of_ms(self) -> Stamp {
         Stamp(self.0 | 255)
     }
 
-    /// One that is a second later, about.
+    /// A stamp about one second later.
     pub fn plus_one_second(self) -> Stamp {
         Stamp(self.0 + ((1000 / 16) << 24))
     }
 
-    /// The one behind it.
+    /// The next higher stamp.
     #[inline]
     pub fn next(self) -> Stamp {
         Stamp(self.0 + 1)
@@ -55,7 +55,7 @@ mod tests {
             assert!(!(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::at(ms + 1));
             last = stamp;
         }
-        // So many in one ms.
+        // One millisecond holds 256 stamps.
         let many = (0..255).fold(Stamp::at(now_ms), |stamp, _| stamp.next());
         assert!(many < Stamp::at(now_ms + 1));
     }

@@ -1,8 +1,8 @@
-//! What is known of one key, and how what two nodes know becomes one.
+//! The CRDT state of one key, and its merge function.
 //!
-//! The newest `SET` or `DEL` wins. What began to be added to a counter before that is gone with what it was added to;
-//! what began behind it counts. The last change of an expiry holds. Each of these only ever grows, so merging is
-//! commutative, associative and idempotent: whoever has heard the same, in any order and however often, has the same.
+//! The newest `SET` or `DEL` wins. It discards the counter parts that started before it; parts that started after it
+//! count. The last expiry change wins. Each component only grows, so merging is commutative, associative and
+//! idempotent: nodes that receive the same updates, in any order and any number of times, reach the same state.
 
 use std::cmp::Ordering;
 
@@ -10,21 +10,21 @@ use crate::resp::parse_int;
 
 use super::Stamp;
 
-/// When what happened to a key.
+/// A key's stamps and expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
-    /// It was set or deleted last: what began before that is gone.
+    /// The last `SET` or `DEL`. Counter parts that started earlier are discarded.
     pub written: Stamp,
-    /// Its expiry was changed last; not before `written`.
+    /// The last expiry change; never before `written`.
     pub expiry_changed: Stamp,
-    /// It was changed last.
+    /// The last change of any kind.
     pub newest: Stamp,
     /// Unix ms; 0: never.
     pub expires_at_ms: u64,
 }
 
 impl Times {
-    /// Of a key that is gone, when it went: it was deleted, or its time had come.
+    /// When a key that no longer exists was deleted or expired.
     pub fn end(&self, now_ms: u64) -> Stamp {
         let end = self.written.max(self.expiry_changed);
         match self.expires_at_ms <= now_ms {
@@ -34,28 +34,28 @@ impl Times {
     }
 }
 
-/// What one life of a counter on one node has added to it.
+/// One node's increments to a counter since the counter was last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Part {
-    /// Drawn by that node, never used again.
+    /// Chosen at random by that node, and never reused.
     pub id: u64,
     pub started: Stamp,
     pub changes: u64,
     pub amount: i64,
 }
 
-/// What is known of a key.
+/// The CRDT state of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     pub times: Times,
-    /// What it was set to. `None`: it was deleted, or is past its expiry and its value forgotten.
+    /// The value of the last `SET`. `None` if the key was deleted, or has expired and its value was dropped.
     pub value: Option<Vec<u8>>,
-    /// What was added to that, or to 0, by their ids.
+    /// Increments on top of `value` (or 0), sorted by id.
     pub parts: Vec<Part>,
 }
 
 impl State {
-    /// What began before this is gone.
+    /// A state that deletes everything that started before `stamp`.
     pub fn deleted_before(stamp: Stamp) -> State {
         State {
             times: Times {
@@ -68,18 +68,18 @@ impl State {
         }
     }
 
-    /// Whether there is something, expired or not.
+    /// Whether there is a value or a counter part, expired or not.
     pub fn has_data(&self) -> bool {
         self.value.is_some() || !self.parts.is_empty()
     }
 
-    /// Whether there is something that has not expired.
+    /// Whether the key has data and has not expired.
     pub fn is_live(&self, now_ms: u64) -> bool {
         let expires_at_ms = self.times.expires_at_ms;
         self.has_data() && (expires_at_ms == 0 || expires_at_ms > now_ms)
     }
 
-    /// When each of what it consists of began.
+    /// The start stamps of the value and of each counter part.
     pub fn starts(&self) -> impl Iterator<Item = Stamp> {
         let value = self.value.is_some().then_some(self.times.written);
         value
@@ -87,7 +87,7 @@ impl State {
             .chain(self.parts.iter().map(|part| part.started))
     }
 
-    /// What clients see. What goes beyond 64 bits stays at their end, on every node alike.
+    /// The value that clients see. A sum saturates at the `i64` limits, identically on every node.
     pub fn text(&self) -> Option<Vec<u8>> {
         if self.parts.is_empty() {
             return self.value.clone();
@@ -105,14 +105,14 @@ impl State {
         Some(sum.to_string().into_bytes())
     }
 
-    /// Learns what another node knows.
+    /// Merges another node's state into this one.
     pub fn merge(&mut self, other: &State) {
-        // Two values have one stamp where two nodes wrote within one ms: one of the two, on every node.
+        // Two nodes that write in the same ms can produce equal stamps. The greater value breaks the tie.
         let (ours, theirs) = (self.times.written, other.times.written);
         let order = (theirs, &other.value).cmp(&(ours, &self.value));
         let (written, times, others) = (ours.max(theirs), &mut self.times, &other.times);
         let expiry = match others.expiry_changed.cmp(&times.expiry_changed) {
-            // The one that came with the value.
+            // Keep the expiry that was set with the winning value.
             Ordering::Equal if times.expiry_changed == written && order.is_ne() => order,
             Ordering::Equal => others.expires_at_ms.cmp(&times.expires_at_ms),
             order => order,
@@ -135,8 +135,8 @@ impl State {
         self.parts.retain(|part| part.started >= written);
     }
 
-    /// As [`State::merge`], on a node that has forgotten deletes up to `purged_up_to`, and has known all that was there
-    /// then. What is so old and not known here was deleted, unless something older is still there.
+    /// [`State::merge`] on a node that has purged tombstones up to `purged_up_to`, and had all data up to then.
+    /// Incoming data that old and unknown here must have been deleted, unless even older data survives here.
     pub fn merge_after_purge(&mut self, other: &State, purged_up_to: Stamp) {
         let first = self.starts().min().unwrap_or(Stamp::END);
         let deleted = other
@@ -153,11 +153,11 @@ impl State {
 mod tests {
     use super::*;
 
-    /// A state as histories make them: what two have in common, they have from one place.
+    /// A random state that a real history could produce: parts with the same id are consistent across states.
     fn state(random: &mut impl FnMut(u64) -> u64) -> State {
         let written = Stamp(random(4));
         let expiry_changed = Stamp(written.0 + random(3));
-        // Of one id, it began once.
+        // A part's id determines its start stamp.
         let part = |id: u64, changes: u64| Part {
             id,
             started: Stamp(id),
@@ -198,13 +198,13 @@ mod tests {
         for _ in 0..20_000 {
             let mut states: Vec<State> = (0..2 + random(4)).map(|_| state(&mut random)).collect();
             let expected = merged(&states);
-            // In groups, as nodes hear of each other.
+            // Grouping does not matter.
             let (left, right) = states.split_at(1 + random(states.len() as u64 - 1) as usize);
             assert_eq!(merged([&merged(right), &merged(left)]), expected);
             for at in (1..states.len()).rev() {
                 states.swap(at, random(at as u64 + 1) as usize);
             }
-            // Again and again changes nothing.
+            // Order and repetition do not matter.
             let twice = merged(states.iter().chain(&states).chain([&expected]));
             assert_eq!(twice, expected, "{states:?}");
             let newest = states.iter().map(|one| one.times.written).max();
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(one.text(), Some(b"4".to_vec()));
         one.merge(&State::deleted_before(Stamp(8)));
         assert!(!one.is_live(0));
-        // What was added to what is gone changes nothing.
+        // A part that started before the delete is ignored.
         one.merge(&counter(7, 3, 9));
         assert_eq!(one.text(), None);
         one.merge(&counter(9, 1, i64::MAX));
@@ -265,13 +265,13 @@ mod tests {
 
     #[test]
     fn deleted_data_stays_deleted_after_its_tombstone_is_purged() {
-        // (what is here, what comes, deletes forgotten up to, what is there then)
+        // (local part's start, incoming part's start, purged up to, expected value)
         for (ours, theirs, purged_up_to, sum) in [
             (None, 5, 9, None),
             (None, 5, 4, Some("1000")),
             (Some(20), 5, 9, Some("1")),
             (Some(20), 15, 9, Some("1001")),
-            // Nobody deletes the later one alone.
+            // A delete of the newer part would also have removed the older one.
             (Some(3), 5, 9, Some("1001")),
         ] {
             let mut one = ours.map_or_else(State::default, |started| counter(started, 1, 1));
@@ -281,7 +281,7 @@ mod tests {
                 sum.map(Vec::from),
                 "{ours:?} {theirs} {purged_up_to}"
             );
-            // Whoever still had it learns that.
+            // The stale node converges too.
             let mut stale = counter(theirs, 2, 1000);
             stale.merge(&one);
             assert_eq!(stale.text(), one.text());

@@ -1,4 +1,4 @@
-//! Several replicas with clocks that are wrong, which hear of each other in part and late.
+//! Convergence tests: replicas with skewed clocks, whose messages are lost or delayed.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -108,7 +108,7 @@ impl TestCluster {
         }
     }
 
-    /// Sends what has changed; some of it is lost.
+    /// Pushes each node's changes to the others, dropping a message when `is_lost` returns true.
     fn push(&mut self, mut is_lost: impl FnMut() -> bool) {
         for from in 0..self.nodes.len() {
             let mut records = Vec::new();
@@ -150,7 +150,7 @@ impl TestCluster {
         replicas.map(|one| one.purged_up_to).max().unwrap()
     }
 
-    /// Two nodes compare all they have. Answers whether something differed.
+    /// Runs anti-entropy between two nodes. Returns whether they differed.
     fn compare(&mut self, one: usize, other: usize) -> bool {
         let since = self.purged_up_to(one).max(self.purged_up_to(other));
         let (ours, theirs) = (self.items_of(one, since), self.items_of(other, since));
@@ -193,7 +193,7 @@ impl TestCluster {
         panic!("no end of differences");
     }
 
-    /// All nodes remove what lies below a floor.
+    /// Removes the keys below a floor on all nodes.
     fn sweep(&mut self) {
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             while replica.sweep(self.now_ms, Events::NONE).1 {}
@@ -219,7 +219,7 @@ impl TestCluster {
         }
     }
 
-    /// A node forgets all deletes.
+    /// Purges all tombstones of a node.
     fn purge_tombstones(&mut self, node: usize) {
         let later_ms = self.now_ms + 2 * HOUR_MS as u64;
         for replica in &mut self.nodes[node].replicas {
@@ -228,14 +228,14 @@ impl TestCluster {
             }
             assert_eq!(replica.stats().tombstones, 0);
         }
-        // All hear of it, and stamp what they write behind it.
+        // All nodes learn the purge horizon, and stamp new writes above it.
         let purge_horizon = self.purged_up_to(node);
         for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
             replica.set_sync_status(true, Stamp::default(), purge_horizon);
         }
     }
 
-    /// What a node knows of a key: when it was written last.
+    /// A key's write stamp on a node.
     fn written(&mut self, node: usize, key: &str) -> Stamp {
         let position = self.nodes[0].replicas[0]
             .hasher
@@ -261,7 +261,7 @@ fn overwrites_and_deletes_win_despite_clock_skew() {
     for (key, is_purged) in [("known", false), ("forgotten", true)] {
         cluster.run(2, &format!("set {key} there"));
         cluster.heal();
-        // One is away and keeps the key while the others delete it.
+        // Node 2 is partitioned, and keeps the key while the others delete it.
         cluster.run(1, &format!("del {key}"));
         cluster.compare(0, 1);
         assert_eq!(cluster.get(2, key), Some("there".into()));
@@ -300,12 +300,12 @@ fn flushdb_reaches_a_partitioned_node() {
     }
 }
 
-/// Whatever the shards of a node have for clocks: what comes behind a flush stays.
+/// Writes after a flush survive, even if the shards' newest stamps differ widely.
 #[test]
 fn counters_created_after_a_flush_survive() {
     for (from, to) in [(0, 1), (1, 0)] {
         let mut cluster = TestCluster::new(&[4, 1]);
-        // One shard has gone far ahead of the clock.
+        // Stamp some keys far ahead of the clock.
         cluster.nodes[0].clock_off_ms = HOUR_MS;
         (0..3).for_each(|n| drop(cluster.run(0, &format!("set ahead{n} v"))));
         cluster.heal();
@@ -314,7 +314,7 @@ fn counters_created_after_a_flush_survive() {
         for n in 0..50 {
             cluster.run(from, &format!("incr k{n}"));
         }
-        // Not heard of there yet.
+        // The other node has not received the flush yet.
         cluster.now_ms += 1000;
         (0..50).for_each(|n| drop(cluster.run(to, &format!("incr k{n}"))));
         for _ in 0..2 {
@@ -332,7 +332,7 @@ fn counters_created_after_a_flush_survive() {
     }
 }
 
-/// A key below a floor that is not swept away yet is not there for what adds to it.
+/// A write treats a key below the floor as missing, even before the sweep removes it.
 #[test]
 fn incr_of_a_flushed_key_starts_from_zero() {
     let mut cluster = TestCluster::new(&[1, 1]);
@@ -349,7 +349,7 @@ fn incr_of_a_flushed_key_starts_from_zero() {
     assert!((0..2).all(|node| cluster.get(node, "count") == Some("1".into())));
 }
 
-/// The others have deleted it long ago, and forgotten that; one goes on with what it had.
+/// A partitioned node modifies keys after the others have deleted them and purged the tombstones.
 #[test]
 fn a_stale_node_does_not_resurrect_purged_keys() {
     let mut cluster = TestCluster::new(&[1, 1, 1]);
@@ -369,12 +369,12 @@ fn a_stale_node_does_not_resurrect_purged_keys() {
     cluster.heal();
     for node in 0..3 {
         assert_eq!(cluster.get(node, "key"), None);
-        // What both have added since.
+        // Only the two increments after the delete count.
         assert_eq!(cluster.get(node, "hits"), Some("2".into()), "{node}");
     }
 }
 
-/// A node that was alone remembers no deletes, and yet they hold once another comes back.
+/// A node without peers keeps no tombstones, but its deletes still hold when a peer returns.
 #[test]
 fn deletes_made_without_peers_survive_a_rejoin() {
     let mut cluster = TestCluster::new(&[1, 1]);
@@ -397,13 +397,13 @@ fn keys_expire_on_all_nodes_and_the_last_expiry_change_wins() {
     cluster.heal();
     cluster.run(1, "pexpire key 5000");
     cluster.now_ms += 2000;
-    // Here it is gone, there somebody wanted it to stay.
+    // Node 0 expires the key, while node 1 has extended it.
     let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, Events::ALL);
     assert_eq!(expired.len(), 2);
     assert_eq!(cluster.get(0, "key"), None);
     cluster.heal();
     assert!((0..2).all(|node| cluster.get(node, "key") == Some("v".into())));
-    // Behind its end, both begin the counter anew.
+    // After the expiry, both nodes restart the counter.
     (0..2).for_each(|node| drop(cluster.run(node, "incr count")));
     cluster.heal();
     assert!((0..2).all(|node| cluster.get(node, "count") == Some("2".into())));
@@ -433,8 +433,8 @@ fn eviction_removes_the_oldest_keys_on_all_nodes() {
     assert!(left.iter().filter(|n| **n > 1000).count() > left.len() / 2);
 }
 
-/// Writes on all sides while clocks jump and most that is said is lost; then all is healed. Each key has its newest
-/// write, counters are the sum of what was added, and it is the same everywhere.
+/// All nodes write while clocks jump and messages are lost. After healing, every node has each key's newest write and
+/// each counter's full sum.
 #[test]
 fn replicas_converge_after_random_writes_skew_and_loss() {
     for seed in 0..60u64 {
@@ -449,7 +449,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
         let mut newest: HashMap<String, (Stamp, Option<String>)> = HashMap::new();
         let mut sums: HashMap<String, i64> = HashMap::new();
         for round in 0..8 {
-            // All have all: some counters are deleted, and some nodes forget that.
+            // From a converged state, delete some counters and purge the tombstones on some nodes.
             for n in 0..6 {
                 if random(3) == 0 {
                     let key = format!("count{n}");
@@ -520,7 +520,7 @@ fn replicas_converge_after_random_writes_skew_and_loss() {
     }
 }
 
-/// Hears what a node does that a Redis follows.
+/// The listener of a node that has a Redis replica.
 struct PropagatingListener;
 
 impl Listener for PropagatingListener {

@@ -17,18 +17,18 @@ use hyper::{Method, StatusCode};
 use super::response::HttpError;
 use super::state::HttpState;
 
-/// Where a connection comes from.
+/// A connection's remote address, and whether it uses TLS.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionInfo {
     pub address: SocketAddr,
     pub is_tls: bool,
 }
 
-/// Who makes a request, as he says.
+/// The identity that a request claims, not yet verified.
 #[derive(Debug)]
 pub struct ClaimedIdentity {
     pub address: SocketAddr,
-    /// It comes from this machine, and no proxy passed it on.
+    /// The request comes from loopback, and not through a proxy.
     pub is_local: bool,
     pub credentials: Option<Credentials>,
 }
@@ -37,7 +37,7 @@ pub struct ClaimedIdentity {
 pub enum Credentials {
     /// A user's name and password.
     Basic(Vec<u8>, Vec<u8>),
-    /// A password that says whose it is.
+    /// A bearer token: a password that also identifies its user.
     Token(Vec<u8>),
 }
 
@@ -49,10 +49,10 @@ const FORWARDED: [HeaderName; 3] = [
     HeaderName::from_static("x-real-ip"),
 ];
 
-/// Looks at a request's headers.
+/// Checks a request's origin and host, and extracts its credentials.
 ///
 /// # Errors
-/// It is not to be answered.
+/// The request must be rejected.
 pub fn check_request(
     state: &HttpState,
     connection: ConnectionInfo,
@@ -82,7 +82,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 }
 
 /// # Errors
-/// A page of another origin has it sent.
+/// The request is cross-origin.
 pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), HttpError> {
     const CROSS_ORIGIN: &str = "cross-origin request rejected";
     let headers = &request.headers;
@@ -91,7 +91,7 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
         && text(headers, FETCH_MODE) == Some("navigate");
     match text(headers, FETCH_SITE) {
         None | Some("same-origin" | "none") => {}
-        // Somebody follows a link to the console.
+        // Allow following a link to the console.
         Some(_) if is_navigation => {}
         Some(_) => return Err(forbidden(CROSS_ORIGIN)),
     }
@@ -99,7 +99,7 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
         return Ok(());
     };
     let (scheme, host) = origin.split_once("://").unwrap_or_default();
-    // A proxy may have encrypted what comes in the clear.
+    // A proxy may have terminated TLS.
     let is_scheme = scheme == "https" || (scheme == "http" && !connection.is_tls);
     let is_same_origin = is_scheme && text(headers, header::HOST) == Some(host);
     is_same_origin
@@ -108,8 +108,7 @@ pub fn check_origin(connection: ConnectionInfo, request: &Parts) -> Result<(), H
 }
 
 /// # Errors
-/// The request is addressed to a name that this node does not know as its own: somebody may have had it lead
-/// here.
+/// `Host` is not one of this node's names, which may mean DNS rebinding.
 fn check_host(state: &HttpState, headers: &HeaderMap) -> Result<(), HttpError> {
     let host = text(headers, header::HOST).unwrap_or_default();
     let name = host_name(host).to_lowercase();
@@ -132,7 +131,7 @@ fn host_name(host: &str) -> &str {
 }
 
 /// # Errors
-/// `Authorization` cannot be read.
+/// `Authorization` is malformed.
 fn credentials(headers: &HeaderMap) -> Result<Option<Credentials>, HttpError> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);

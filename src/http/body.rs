@@ -1,4 +1,4 @@
-//! What is sent and received behind the headers.
+//! Request and response bodies.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -16,28 +16,27 @@ use super::connections::RequestGuard;
 use super::response::HttpError;
 use super::state::{BodyBudget, BodyReservation};
 
-/// What a response carries.
+/// A response body.
 pub struct Payload {
     content: Content,
-    /// Its part of the room until it is sent.
+    /// Counts against the memory budget until the body is sent.
     _reservation: Option<BodyReservation>,
     _request: Option<RequestGuard>,
 }
 
 enum Content {
     Buffered(Bytes),
-    /// One piece after the other, until there is no more.
     Streamed(ChunkSource),
 }
 
-/// Gives the next piece, or has the task woken when there is one.
+/// Polls for the next chunk of a streamed body.
 pub type ChunkSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
 
 impl Payload {
-    /// What takes this part of the room, which grows if it has to.
+    /// Builds a body that holds `reservation`, which is grown to the body's size if necessary.
     ///
     /// # Errors
-    /// Other clients have too much to read.
+    /// The memory budget is exhausted.
     pub fn with_reservation(
         bytes: Vec<u8>,
         mut reservation: BodyReservation,
@@ -51,7 +50,7 @@ impl Payload {
         })
     }
 
-    /// The request is under way until all of this is sent.
+    /// Keeps the request marked as active until the body is sent.
     pub fn with_guard(self, request: RequestGuard) -> Payload {
         Payload {
             _request: Some(request),
@@ -60,10 +59,10 @@ impl Payload {
     }
 }
 
-/// Takes so many bytes of the room for bodies.
+/// Reserves `bytes` of the memory budget for bodies.
 ///
 /// # Errors
-/// Other clients have them.
+/// The memory budget is exhausted.
 pub fn reserve(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
     budget.reserve(bytes).ok_or_else(busy)
 }
@@ -109,7 +108,7 @@ impl Body for Payload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut self.content {
-            // In pieces, so that a client that does not read keeps its part of the room.
+            // Send in chunks, so that the reservation is held while a client does not read.
             Content::Buffered(bytes) => {
                 let chunk = bytes.split_to(bytes.len().min(HTTP_FRAME_BYTES));
                 Poll::Ready((!chunk.is_empty()).then_some(chunk))
@@ -131,7 +130,7 @@ impl Body for Payload {
     }
 }
 
-/// The body of a request. It takes its part of the room as long as it is there.
+/// A request body. It counts against the memory budget until dropped.
 pub struct RequestBody {
     bytes: Vec<u8>,
     _reservation: BodyReservation,
@@ -148,7 +147,7 @@ impl Deref for RequestBody {
 /// Reads a request's body to its end.
 ///
 /// # Errors
-/// It is too large, comes too slowly, or breaks off.
+/// The body is too large or incomplete, or it times out.
 pub async fn receive(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");

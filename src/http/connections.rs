@@ -11,7 +11,7 @@ use futures::future::AbortHandle;
 pub struct ConnectionTable {
     count: Cell<usize>,
     count_max: usize,
-    /// What ends each that asks nothing at present, in the order in which they became silent.
+    /// The abort handles of idle connections, in the order in which they became idle.
     idle: RefCell<BTreeMap<u64, AbortHandle>>,
     next_idle_id: Cell<u64>,
 }
@@ -26,7 +26,7 @@ impl ConnectionTable {
         })
     }
 
-    /// A place for one more, whose task `abort` ends. `None`: all places are taken by requests.
+    /// Admits a connection whose task `abort` cancels. Returns `None` if the table is full and no connection is idle.
     pub fn admit(self: &Rc<Self>, abort: AbortHandle) -> Option<Rc<ConnectionEntry>> {
         if self.count.get() >= self.count_max {
             let (_, longest) = self.idle.borrow_mut().pop_first()?;
@@ -43,10 +43,10 @@ impl ConnectionTable {
     }
 }
 
-/// A connection's place, as long as this is there.
+/// A connection's entry in the table, removed on drop.
 pub struct ConnectionEntry {
     connections: Rc<ConnectionTable>,
-    /// Its number among the silent ones.
+    /// The connection's key in `idle`.
     idle_id: Cell<u64>,
     abort: AbortHandle,
 }
@@ -62,7 +62,7 @@ impl ConnectionEntry {
         idle.insert(idle_id, self.abort.clone());
     }
 
-    /// Its client asks for something: it stays until that is answered.
+    /// Protects the connection from eviction until the returned guard is dropped.
     pub fn start_request(self: &Rc<Self>) -> RequestGuard {
         self.connections
             .idle
@@ -82,7 +82,7 @@ impl Drop for ConnectionEntry {
     }
 }
 
-/// A request until its response has left.
+/// Marks a connection as active until its response has been sent.
 pub struct RequestGuard(Rc<ConnectionEntry>);
 
 impl Drop for RequestGuard {
@@ -102,7 +102,7 @@ mod tests {
         let first = connections.admit(handles[0].clone()).unwrap();
         let second = connections.admit(handles[1].clone()).unwrap();
         drop(first.start_request());
-        // The first one has said something since.
+        // The first connection was active more recently than the second.
         let third = connections.admit(handles[2].clone()).unwrap();
         assert!(handles[1].is_aborted() && !handles[0].is_aborted());
         drop(second);

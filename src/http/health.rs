@@ -1,5 +1,5 @@
-//! Whether the node lives, and whether it serves: for load balancers, Kubernetes and systemd. They answer
-//! anybody, with nothing but that.
+//! Liveness and readiness probes for load balancers, Kubernetes and systemd. They need no authentication, and reveal
+//! only the node's health.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn text_response(status: StatusCode, text: &str) -> HttpResponse {
     response
 }
 
-/// `/healthz`: whether a restart would do no good. A node that waits for its cluster is well.
+/// `/healthz`: fails only if the node needs a restart. A node that is waiting for its cluster is healthy.
 pub fn alive(state: &HttpState) -> HttpResponse {
     match state.node.cluster().failure {
         None => text_response(StatusCode::OK, "ok"),
@@ -33,8 +33,8 @@ pub fn alive(state: &HttpState) -> HttpResponse {
     }
 }
 
-/// `/readyz`: whether clients may be sent here. With `?leader`, only where it leads; with `?linearizable`, a read
-/// that needs a majority is made.
+/// `/readyz`: whether the node can serve clients. `?leader` also requires it to be the leader, and `?linearizable`
+/// performs a read that needs a quorum.
 pub async fn ready(state: &HttpState, mut query: Query) -> HttpResult {
     let (leader, linearizable) = (query.flag("leader")?, query.flag("linearizable")?);
     query.finish()?;

@@ -1,11 +1,11 @@
-//! Replies and arguments as JSON, and back: no byte is lost.
+//! Lossless conversion of replies to JSON, and of JSON to arguments.
 //!
 //! | RESP | JSON |
 //! |---|---|
-//! | a string that is UTF-8 | a string |
-//! | another one | `{"base64": ".."}` |
-//! | a map | an object; an array of pairs where a name is no text, comes twice, or could be taken for the above |
-//! | a double that is no number | `"inf"`, `"-inf"`, `"nan"` |
+//! | a UTF-8 string | a string |
+//! | a binary string | `{"base64": ".."}` |
+//! | a map | an object; an array of pairs if a key is binary or repeated, or the only key is `base64` |
+//! | a non-finite double | `"inf"`, `"-inf"`, `"nan"` |
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +16,6 @@ use crate::resp::format_double;
 
 const BASE64: &str = "base64";
 
-/// A reply.
 pub fn from_reply(reply: Reply) -> Value {
     match reply {
         Reply::Nil => Value::Null,
@@ -34,7 +33,7 @@ pub fn from_reply(reply: Reply) -> Value {
     }
 }
 
-/// A string of the engine.
+/// Converts bytes to a JSON string, or to a base64 object if they are not UTF-8.
 pub fn text(bytes: Vec<u8>) -> Value {
     match String::from_utf8(bytes) {
         Ok(text) => Value::String(text),
@@ -98,7 +97,7 @@ impl<'j> Iterator for Numbers<'j> {
 /// An argument of a command: a string, a number, or `{"base64": ".."}`. A number is the next of `numbers`.
 ///
 /// # Errors
-/// Anything else.
+/// The value has another type, or invalid base64.
 pub fn argument(value: &Value, numbers: &mut Numbers<'_>) -> Result<Vec<u8>, &'static str> {
     const INVALID: &str = "should be a string, a number, or {\"base64\": \"..\"}";
     match value {

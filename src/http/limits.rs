@@ -1,40 +1,40 @@
-//! Bounds of the HTTP side, each with its reason. Those of the engine hold besides ([`crate::limits`]).
+//! The HTTP server's limits, each with its reason. The engine's limits ([`crate::limits`]) also apply.
 
-/// Bytes of a request's headers. Browsers send 2 KB, and a key may be as long as that and more.
+/// Maximum size of a request's headers. Browsers send 2 KB, and the path may hold a long key.
 pub const HTTP_HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// How long a client may take for its headers, for its handshake, and between two requests, in seconds.
+/// The timeout for request headers, for the TLS handshake, and between requests.
 pub const HTTP_HEADER_TIMEOUT_S: u64 = 30;
 
-/// Bytes of a request's body. Larger values go by RESP.
+/// Maximum size of a request body. Larger values need RESP.
 pub const HTTP_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How long a client may take for a body, in seconds.
+/// The timeout for receiving a request body.
 pub const HTTP_BODY_TIMEOUT_S: u64 = 120;
 
-/// Bytes of all bodies together, in both directions, unless one client alone has more.
+/// The memory budget for all request and response bodies. A body may exceed it if it is the only one.
 pub const HTTP_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bytes of a body that are handed to the connection at a time.
+/// The chunk size for sending a body.
 pub const HTTP_FRAME_BYTES: usize = 256 * 1024;
 
-/// How long the kernel waits for a client that does not read, or is gone without a word, in seconds.
+/// The TCP timeout for a client that does not read or has vanished.
 pub const HTTP_TCP_TIMEOUT_S: u64 = 30;
 
-/// A client that listens hears something at least this often, in seconds: proxies give up after 60.
+/// The keepalive interval of event streams. Proxies close idle connections after 60 s.
 pub const HTTP_KEEPALIVE_S: u64 = 15;
 
-/// How long a probe of the node's health may take, in ms. Kubernetes waits a second for it.
+/// The timeout of a readiness probe. Kubernetes waits one second.
 pub const HTTP_PROBE_TIMEOUT_MS: u64 = 900;
 
-/// Requests whose commands are carried out at a time: enough for each sync of a disk to serve many, few enough for
+/// Maximum number of command requests that execute concurrently: enough to share an fsync, and few enough to hold
 /// replies of many megabytes.
 pub const HTTP_CONCURRENCY_MAX: usize = 16;
 
-/// Commands in one request: each takes some 500 bytes besides its own.
+/// Maximum number of commands in one request. Each has about 500 bytes of overhead.
 pub const HTTP_PIPELINE_MAX: usize = 10_000;
 
-/// Places that one request for names may have looked at.
+/// Maximum `count` of `GET /v1/keys`.
 pub const HTTP_KEYS_MAX: usize = 10_000;
 
 const _: () = assert!(HTTP_BODY_BYTES_MAX <= HTTP_BYTES_MAX);

@@ -12,7 +12,7 @@ const BACKLOG: i32 = 1024;
 /// Listens on each host. One with a leading `-` is skipped if this machine lacks it.
 ///
 /// # Errors
-/// Which address cannot be had, and what to do.
+/// An address cannot be resolved or bound.
 pub fn listen(hosts: &[String], port: u16) -> Result<Vec<TcpListener>, Fatal> {
     let addresses = Vec::from_iter(hosts.iter().map(|host| resolve(host, port)));
     let has_ipv4 = addresses.iter().flatten().any(SocketAddr::is_ipv4);
@@ -50,7 +50,7 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     addresses.next().ok_or(ErrorKind::AddrNotAvailable.into())
 }
 
-/// The IPv6 wildcard accepts IPv4 too, unless that has a socket of its own.
+/// The IPv6 wildcard also accepts IPv4, unless IPv4 has a separate listener.
 fn bind(address: SocketAddr, has_ipv4: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;

@@ -1,28 +1,27 @@
-//! What a node says and takes over HTTP: a control plane for people, monitors and programs without a Redis client.
+//! The HTTP server: a control plane for operators, monitoring and programs without a Redis client.
 //!
-//! It has a thread of its own and makes calls as an application does that embeds the node ([`crate::embed`]).
-//! Nothing of it lies on the way of a request in RESP.
+//! It runs on a dedicated thread and uses the embedding API ([`crate::embed`]). None of it is on the RESP request path.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `server.rs` | the thread, its sockets, and how long anybody may take |
-//! | `connections.rs` | who is connected, and who goes where too many are |
-//! | `auth.rs` | whose requests are looked at: no page of another origin, nobody else without a password |
-//! | `session.rs` | who makes a request, as the engine knows him: one of the ACL's users |
-//! | `routes.rs` | which path is answered by what |
-//! | `api/` | keys, commands, messages |
-//! | `console/` | a page for people |
-//! | `health.rs` | whether the node lives, and serves |
+//! | `server.rs` | the thread, its sockets and timeouts |
+//! | `connections.rs` | the connection limit, and eviction of idle connections |
+//! | `auth.rs` | origin checks and credentials |
+//! | `session.rs` | a request's engine session, authenticated as an ACL user |
+//! | `routes.rs` | maps paths to handlers |
+//! | `api/` | keys, commands, pub/sub and the change feed |
+//! | `console/` | the web console |
+//! | `health.rs` | liveness and readiness probes |
 //!
 //! Invariants
-//! - Whatever touches the data or tells of it is carried out by the engine for a user of the ACL. Only the two
-//!   paths of `health.rs` answer anybody.
-//! - A user who may do a command may do it here. What HTTP adds to it (a version, a time to live) takes no more
-//!   rights.
-//! - What a client sends, and what it leaves unread, is bounded in bytes and in time.
-//! - The thread may stop at any moment: the engine does not wait for it.
+//! - The engine performs all data access on behalf of an ACL user. Only the two probes of `health.rs` need no
+//!   authentication.
+//! - A user who may run a command may run it over HTTP. The extras that HTTP adds (version, TTL) need no further
+//!   permissions.
+//! - Request data and unread response data are bounded in size and time.
+//! - The thread may stop at any time: the engine does not wait for it.
 //!
-//! Not done here: HTTP/2, which a proxy in front can speak.
+//! Not done here: HTTP/2, which a reverse proxy can provide.
 
 mod api;
 mod auth;

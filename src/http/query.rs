@@ -1,11 +1,11 @@
-//! What stands behind the question mark, and keys in paths.
+//! Query strings and percent-decoding.
 
 use crate::config::{Consistency, Durability};
 use crate::limits::DATABASES;
 
 use super::response::HttpError;
 
-/// The parameters of a request. Each is taken once; what is left in the end was none.
+/// A request's query parameters. Reading one removes it, so any that remain at the end are unknown.
 pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Query {
@@ -21,14 +21,14 @@ impl Query {
         pairs.collect::<Result<_, HttpError>>().map(Query)
     }
 
-    /// All values of a parameter that may come several times.
+    /// Removes and returns all values of a repeatable parameter.
     pub fn all(&mut self, name: &str) -> Vec<Vec<u8>> {
         let taken = self.0.extract_if(.., |(other, _)| other == name.as_bytes());
         taken.map(|(_, value)| value).collect()
     }
 
     /// # Errors
-    /// It comes twice.
+    /// The parameter is repeated.
     pub fn one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
         let mut values = self.all(name);
         match values.len() {
@@ -39,10 +39,10 @@ impl Query {
         }
     }
 
-    /// What `parse` makes of a parameter's text.
+    /// Removes a parameter and parses it with `parse`.
     ///
     /// # Errors
-    /// It is not what it should be, which `expected` says.
+    /// The value is invalid. `expected` describes valid values for the message.
     pub fn read_one<T>(
         &mut self,
         name: &str,
@@ -57,7 +57,7 @@ impl Query {
         found.map(Some).ok_or_else(invalid)
     }
 
-    /// `true` or `false`; also the name alone.
+    /// Parses `true` or `false`. A bare name means `true`.
     pub fn flag(&mut self, name: &str) -> Result<bool, HttpError> {
         let read = |text: &str| match text {
             "" | "true" => Some(true),
@@ -68,7 +68,7 @@ impl Query {
     }
 
     /// # Errors
-    /// A parameter was not taken: there is none of this name.
+    /// An unknown parameter remains.
     pub fn finish(self) -> Result<(), HttpError> {
         match self.0.first() {
             None => Ok(()),
@@ -82,7 +82,7 @@ impl Query {
     }
 }
 
-/// On which database, and how, commands are carried out.
+/// The database and the levels that a request's commands use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestOptions {
     pub db: usize,
@@ -92,7 +92,7 @@ pub struct RequestOptions {
 
 impl RequestOptions {
     /// # Errors
-    /// What is wrong with `db`, `consistency` or `durability`.
+    /// `db`, `consistency` or `durability` is invalid.
     pub fn take(query: &mut Query) -> Result<RequestOptions, HttpError> {
         let number = |text: &str| text.parse().ok().filter(|db| *db < DATABASES);
         let db = query.read_one("db", &format!("0 to {}", DATABASES - 1), number)?;
@@ -109,7 +109,7 @@ impl RequestOptions {
     }
 }
 
-/// Bytes that were written with `%` and two digits where they are no plain text.
+/// Percent-decodes `text`.
 ///
 /// # Errors
 /// A `%` without two digits.

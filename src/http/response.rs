@@ -1,4 +1,4 @@
-//! What a request is answered with, and how an error of the engine looks to a proxy.
+//! HTTP responses, and the mapping from engine errors to status codes.
 
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Response, StatusCode};
@@ -11,13 +11,13 @@ use super::body::Payload;
 pub type HttpResponse = Response<Payload>;
 pub type HttpResult = Result<HttpResponse, HttpError>;
 
-/// Where the leader is, beside status 421.
+/// The header with the leader's address, sent with status 421.
 const LEADER: HeaderName = HeaderName::from_static("quorate-leader");
 
-/// What a browser is told to ask its user for.
+/// The `WWW-Authenticate` challenge, which makes a browser prompt for credentials.
 const CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
 
-/// Why a request was not carried out: a status, and a text whose first word says it, as in RESP.
+/// An error response: a status, and a message that starts with an error code, as in RESP.
 #[derive(Debug)]
 pub struct HttpError {
     pub status: StatusCode,
@@ -26,7 +26,7 @@ pub struct HttpError {
 }
 
 impl HttpError {
-    /// With the code word `ERR`, where `text` has none.
+    /// Prepends `ERR` if `text` has no error code.
     pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
         let text = text.into();
         let has_code = code_of(&text).is_some();
@@ -45,7 +45,7 @@ impl HttpError {
         HttpError::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// As the engine would say it: `text` begins with the code word.
+    /// Derives the status and headers from the error code that `text` starts with.
     pub fn from_message(text: String) -> HttpError {
         let error = HttpError::new(status_of(&text), text);
         match error.status {
@@ -85,32 +85,32 @@ impl From<Error> for HttpError {
     }
 }
 
-/// The code word that a text begins with.
+/// The error code at the start of a message.
 fn code_of(text: &str) -> Option<&str> {
     let word = text.split(' ').next()?;
     let is_code = word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_uppercase());
     is_code.then_some(word)
 }
 
-/// What an error means to whoever knows HTTP alone.
+/// Maps an error message to its HTTP status.
 fn status_of(text: &str) -> StatusCode {
     match code_of(text).unwrap_or_default() {
         "NOAUTH" | "WRONGPASS" => StatusCode::UNAUTHORIZED,
         "NOPERM" | "DENIED" => StatusCode::FORBIDDEN,
         "WRONGTYPE" | "BUSYKEY" | "BUSYGROUP" | "EXECABORT" | "NOTBUSY" => StatusCode::CONFLICT,
         "MOVED" => StatusCode::MISDIRECTED_REQUEST,
-        // Nothing was done: another node, or a later time, may take it.
+        // Nothing was done: the client can retry later or on another node.
         "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "LOADING" | "MISCONF" | "NOREPLICAS" | "SHUTDOWN" => {
             StatusCode::SERVICE_UNAVAILABLE
         }
-        // It was done, or it was not.
+        // The write may or may not have been applied.
         "UNCERTAIN" => StatusCode::GATEWAY_TIMEOUT,
         "OOM" => StatusCode::INSUFFICIENT_STORAGE,
         _ => StatusCode::BAD_REQUEST,
     }
 }
 
-/// 200 with this content.
+/// A 200 response with the given content type.
 pub fn with_type(kind: &'static str, body: impl Into<Payload>) -> HttpResponse {
     let mut response = Response::new(body.into());
     let kind = HeaderValue::from_static(kind);

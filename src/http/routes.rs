@@ -1,4 +1,4 @@
-//! Which path is answered by what.
+//! Routes requests to their handlers.
 
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use super::response::{HttpError, HttpResponse, HttpResult};
 use super::state::HttpState;
 use super::{auth, health};
 
-/// What no browser is to do with an answer, whatever it holds.
+/// The default security headers of every response.
 fn security_headers() -> [(HeaderName, &'static str); 6] {
     let same_origin = HeaderName::from_static("cross-origin-resource-policy");
     [
@@ -32,7 +32,7 @@ fn security_headers() -> [(HeaderName, &'static str); 6] {
     ]
 }
 
-/// What there is, by what a path begins with.
+/// An endpoint, selected by the request path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
     Alive,
@@ -64,7 +64,7 @@ impl Route {
         })
     }
 
-    /// As a header names them.
+    /// The allowed methods, formatted for the `Allow` header.
     fn methods(self) -> &'static str {
         match self {
             Route::Key => "GET, HEAD, PUT, DELETE",
@@ -79,7 +79,7 @@ impl Route {
     }
 }
 
-/// Answers a request, whatever it is.
+/// Handles a request. Errors become responses.
 pub async fn handle(
     state: Rc<HttpState>,
     connection: ConnectionInfo,

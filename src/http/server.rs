@@ -1,4 +1,4 @@
-//! The thread that speaks HTTP: its sockets, and how long anybody may take.
+//! The HTTP thread: listeners, TLS and timeouts.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -35,10 +35,10 @@ use super::listening::listen;
 use super::routes::handle;
 use super::state::{HttpState, host_names};
 
-/// How often the files of the certificate are looked at.
+/// How often the certificate files are checked for changes.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where a node speaks HTTP, before it does.
+/// An HTTP server whose listeners are bound, but which is not serving yet.
 pub struct Server {
     listeners: Vec<TcpListener>,
     certificate: Option<Certificate>,
@@ -46,10 +46,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens where `http-port` and `http-bind` say; `None`: nowhere.
+    /// Binds the listeners for `http-port` and `http-bind`. Returns `None` if HTTP is disabled.
     ///
     /// # Errors
-    /// An address or a certificate that cannot be had, and what to do.
+    /// An address cannot be bound, or the certificate cannot be loaded.
     pub fn of(config: &Config) -> Result<Option<Server>, Fatal> {
         let port = config.http_port();
         if port == 0 {
@@ -66,10 +66,10 @@ impl Server {
         }))
     }
 
-    /// Speaks for this node from now on, on a thread of its own, until the node has stopped.
+    /// Serves HTTP for `node` on a dedicated thread, until the node stops.
     ///
     /// # Errors
-    /// There can be no such thread.
+    /// The thread or its runtime cannot be created.
     pub fn start(self, node: Node) -> Result<(), Fatal> {
         let failed = |error: io::Error| {
             Fatal::Setup(format!(
@@ -106,7 +106,7 @@ impl Server {
                 Err(error) => tracing::error!("HTTP: {error}"),
             }
         }
-        // With this, the tasks end.
+        // Returning cancels the spawned tasks.
         let _ = ended.await;
     }
 }
@@ -148,18 +148,18 @@ async fn accept(
             continue;
         }
         let (abort, registration) = AbortHandle::new_pair();
-        // One too many is closed.
+        // A connection that is not admitted is closed.
         if let Some(entry) = connections.admit(abort) {
             let server = certificate.as_ref().map(|one| one.borrow_mut().current());
             let task = handle_connection(socket, address, server, state.clone(), entry);
             spawn_local(Abortable::new(task, registration));
-            // The connection that made room closes its socket only when its task runs.
+            // An evicted connection closes its socket only when its task runs.
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// One connection, from its handshake to its end.
+/// Performs the TLS handshake, if enabled, then serves the connection.
 async fn handle_connection(
     socket: TcpStream,
     address: SocketAddr,
@@ -167,7 +167,7 @@ async fn handle_connection(
     state: Rc<HttpState>,
     entry: Rc<ConnectionEntry>,
 ) {
-    // A client that is gone already makes these fail: reading will tell.
+    // These fail if the client has already disconnected, which the first read reports.
     let _ = socket.set_nodelay(true);
     let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
     let connection = ConnectionInfo {
@@ -209,7 +209,7 @@ async fn serve_http(
     }
 }
 
-/// What the server shows of itself where it encrypts. It follows its files.
+/// The server's TLS configuration, reloaded when its files change.
 struct Certificate {
     settings: Settings,
     server: Arc<ServerConfig>,
@@ -228,7 +228,7 @@ impl Certificate {
         })
     }
 
-    /// The one for whoever comes now.
+    /// Returns the configuration for a new connection, after reloading it if necessary.
     fn current(&mut self) -> Arc<ServerConfig> {
         if self.last_poll.elapsed() > CERTIFICATE_POLL_INTERVAL {
             self.last_poll = Instant::now();

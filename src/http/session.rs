@@ -17,20 +17,20 @@ use super::query::RequestOptions;
 use super::response::HttpError;
 use super::state::HttpState;
 
-/// A user with a session.
+/// An engine session that acts for the request's user.
 pub struct HttpSession<'s> {
     state: &'s HttpState,
     session: Session,
     address: SocketAddr,
-    /// His name and password; `None`: he is the default user, who may have to say one.
+    /// The user name and password. `None` means the default user, which may still require a password.
     login: Option<[Vec<u8>; 2]>,
 }
 
-/// A command as a part of a transaction.
+/// One command of a transaction.
 pub enum Step<'a> {
-    /// What the guest asks for, if he may.
+    /// The client's command, subject to its ACL rules.
     User(Vec<&'a [u8]>),
-    /// What belongs to the answer, whatever he may.
+    /// A command that the server adds to build the response. It bypasses ACL rules.
     Internal(Vec<&'a [u8]>),
 }
 
@@ -65,7 +65,7 @@ impl<'s> HttpSession<'s> {
         if let Some([name, password]) = &login {
             session.execute([b"AUTH", &name[..], password]).await?;
             let users = state.node.users();
-            // One who is not known here yet may be of that kind.
+            // A user that is not in this node's snapshot yet may be `nopass`.
             let is_nopass = users.get(name).is_none_or(|user| user.takes_any());
             if is_nopass && !identity.is_local {
                 return Err(no_auth(
@@ -120,43 +120,43 @@ impl<'s> HttpSession<'s> {
     }
 
     /// # Errors
-    /// He would have to say a password.
+    /// The session is not authenticated.
     pub async fn check_authenticated(&self) -> Result<(), HttpError> {
         match self.session.execute(["PING"]).await {
             Err(error) if error.text().starts_with("NOAUTH") => Err(error.into()),
-            // He may be somebody who may not even do that.
+            // An authenticated user may lack permission for `PING`.
             _ => Ok(()),
         }
     }
 
-    /// Keeps the following commands from counting against a split.
+    /// Names the client as a tool, so that its commands are not counted as incompatible with a group split.
     pub async fn name_as_tool(&self) {
         let name = self
             .session
             .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
-        // If it fails, they merely count.
+        // On failure, the commands are merely counted.
         let _ = name.ignoring_renames().await;
     }
 
-    /// Carries out a command of his.
+    /// Executes a command as the user.
     pub fn call<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute(args)
     }
 
-    /// Carries out a command for his sake, whatever he may.
+    /// Executes a command without ACL checks.
     pub fn call_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
         self.session.execute_freely(args)
     }
 
-    /// Carries out commands, each behind the one before. Answers what each was answered.
+    /// Executes commands in order as the user, and returns their replies.
     pub async fn call_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
         join_all(commands.iter().map(|command| self.call(command))).await
     }
 
-    /// Carries out all steps at one point in time: a reply for each.
+    /// Executes the steps atomically, and returns one reply for each.
     ///
     /// # Errors
-    /// He may not do one of them, or one is wrong: nothing was done.
+    /// A step is denied or invalid. Nothing is executed then.
     pub async fn transaction(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, HttpError> {
         self.queue(steps).await?;
         let replies = self.exec().await?;
@@ -164,10 +164,10 @@ impl<'s> HttpSession<'s> {
             .ok_or_else(|| HttpError::from_message("TRYAGAIN the transaction was aborted".into()))
     }
 
-    /// Begins a transaction and queues these steps.
+    /// Starts a transaction and queues the steps.
     ///
     /// # Errors
-    /// As of [`HttpSession::transaction`].
+    /// The same as for [`HttpSession::transaction`].
     pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), HttpError> {
         let steps = steps.iter().map(|step| match step {
             Step::User(args) => self.call(args),
@@ -179,10 +179,10 @@ impl<'s> HttpSession<'s> {
         Ok(())
     }
 
-    /// Carries out what was queued. `None`: something that was watched has changed, and nothing was done.
+    /// Runs `EXEC`. Returns `None` if a watched key has changed, which aborts the transaction.
     ///
     /// # Errors
-    /// It was not done, or nobody knows.
+    /// The transaction failed, or its outcome is uncertain.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, HttpError> {
         match self.call_without_acl(&["EXEC"]).await? {
             Reply::Array(replies) => Ok(Some(replies)),
@@ -190,13 +190,13 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Whether he may do anything with this key, and so know of it.
+    /// Returns a filter for the keys that the user may read or write.
     pub fn key_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
         let user = self.state.node.users().get(self.user_name()).cloned();
         move |key| user.as_ref().is_some_and(|user| may_access(user, key))
     }
 
-    /// Tells who he is at any later time; `None`: he may not come in any more.
+    /// Returns a closure that looks up the session's current ACL user, or `None` once it is deleted or disabled.
     pub fn user_lookup(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
         let (name, node) = (self.user_name().to_vec(), self.state.node.clone());
         move || {
@@ -205,7 +205,7 @@ impl<'s> HttpSession<'s> {
         }
     }
 
-    /// Makes a connection of his that takes these commands.
+    /// Opens a RESP connection as the user, and sends `commands` on it.
     ///
     /// # Errors
     /// The process has no descriptors left outside the node's reserve.
@@ -222,18 +222,18 @@ impl<'s> HttpSession<'s> {
         for command in login.chain(commands.iter().cloned()) {
             crate::resp::encode_command(&command, &mut bytes);
         }
-        // A request's headers are far smaller than what a socket takes without a reader.
+        // This cannot block: the commands come from the request headers, which are far smaller than the socket buffer.
         (&socket).write_all(&bytes)?;
         Ok(socket)
     }
 
-    /// How many replies come before those to the commands of [`HttpSession::connect`].
+    /// The number of `AUTH` replies that precede the replies to the commands of [`HttpSession::connect`].
     pub fn auth_reply_count(&self) -> usize {
         usize::from(self.login.is_some())
     }
 }
 
-/// Whether a user may do anything with this key.
+/// Whether the user may read or write this key.
 pub fn may_access(user: &User, key: &[u8]) -> bool {
     let selectors = user.selectors().iter();
     let mut kinds = selectors.flat_map(|one| [(one, Permission::READ), (one, Permission::WRITE)]);
@@ -244,10 +244,10 @@ fn no_auth(text: &str) -> HttpError {
     HttpError::from_message(format!("NOAUTH {text}"))
 }
 
-/// Whose password a token is.
+/// Finds the user whose password is `token`.
 ///
 /// # Errors
-/// Nobody's, or of several users. The engine says so, and takes its time for it.
+/// No user, or more than one, has this password. The error comes from a failed `AUTH`, so the engine throttles it.
 async fn resolve_token(
     state: &HttpState,
     session: &Session,
@@ -257,7 +257,7 @@ async fn resolve_token(
         return Ok(name);
     }
     let auth_result = session.execute([b"AUTH", &b""[..], token]).await;
-    // Meanwhile a user who is new is known here as well.
+    // A newly created user may have reached this node's snapshot meanwhile.
     match (token_owner(state, token), auth_result) {
         (Some(name), _) => Ok(name),
         (None, Err(error)) => Err(error.into()),
@@ -265,7 +265,7 @@ async fn resolve_token(
     }
 }
 
-/// Whose password a token is, where that is certain. O(passwords), each in constant time.
+/// The only user whose password is `token`, if there is exactly one. O(passwords), each compared in constant time.
 fn token_owner(state: &HttpState, token: &[u8]) -> Option<Vec<u8>> {
     let password = Password::of(token);
     let users = state.node.users();

@@ -1,4 +1,4 @@
-//! What all requests have in common.
+//! The state that all HTTP requests share.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,13 +9,13 @@ use crate::config::Config;
 use crate::embed::Node;
 use crate::http::limits::{HTTP_BYTES_MAX, HTTP_CONCURRENCY_MAX};
 
-/// A node as its HTTP side sees it.
+/// The HTTP server's node handle and resource limits.
 pub struct HttpState {
     pub node: Node,
-    /// What this machine and this node are called: names that a request may be addressed to.
+    /// The host names that are accepted in the `Host` header.
     pub host_names: Vec<String>,
     pub budget: BodyBudget,
-    /// One for each request whose commands are carried out.
+    /// Limits how many requests execute commands concurrently.
     pub permits: Semaphore,
     /// A linearizable readiness probe has succeeded since the start.
     pub has_caught_up: Cell<bool>,
@@ -33,7 +33,7 @@ impl HttpState {
     }
 }
 
-/// The names of a node by its settings, in lower case.
+/// The node's host names, from the machine's hostname and the settings.
 pub fn host_names(config: &Config) -> Vec<String> {
     let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut names = vec!["localhost".to_string(), machine.trim().to_lowercase()];
@@ -43,12 +43,12 @@ pub fn host_names(config: &Config) -> Vec<String> {
     names
 }
 
-/// Memory for what clients send, and for what they have not read yet.
+/// The memory budget for request bodies and unsent response bodies.
 #[derive(Clone, Default)]
 pub struct BodyBudget(Rc<Cell<usize>>);
 
 impl BodyBudget {
-    /// Takes so many bytes of it. One client always gets what it needs; `None`: there are others.
+    /// Reserves `bytes`. Returns `None` if that exceeds the budget, unless nothing else is reserved.
     pub fn reserve(&self, bytes: usize) -> Option<BodyReservation> {
         let reserved = self.0.get();
         if reserved > 0 && reserved + bytes > HTTP_BYTES_MAX {
@@ -62,7 +62,7 @@ impl BodyBudget {
     }
 }
 
-/// A part of the [`BodyBudget`], given back when it is dropped.
+/// A part of the [`BodyBudget`], released on drop.
 pub struct BodyReservation {
     budget: BodyBudget,
     bytes: usize,
@@ -73,7 +73,7 @@ impl BodyReservation {
         self.bytes
     }
 
-    /// Takes so many bytes more. Answers whether there were any.
+    /// Reserves `bytes` more. Returns whether that succeeded.
     pub fn grow(&mut self, bytes: usize) -> bool {
         let reserved = self.budget.0.get();
         let is_sole_holder = reserved == self.bytes;

@@ -14,26 +14,24 @@ use super::error::Error;
 use super::request::Request;
 use super::{Reply, parse};
 
-/// A command on its way: what [`Node::execute`](crate::embed::Node::execute) and
-/// [`Session::execute`](crate::embed::Session::execute) give. A future of any executor, or
-/// [waited for](Call::wait) by a thread.
+/// A pending command, from [`Node::execute`](crate::embed::Node::execute) or
+/// [`Session::execute`](crate::embed::Session::execute). Await it on any executor, or block with [`wait`](Call::wait).
 ///
-/// Nothing is sent before it is polled for the first time. Where its core is busy, it waits in
-/// line, and the core takes it over when it has room.
+/// Nothing is sent until the call is first polled. It then stays queued until its core has capacity.
 ///
 /// # Errors
-/// It resolves to an [`Error`] that says whether the command failed, was not carried out, or may
-/// have been. A node without a leader or a quorum answers so within some seconds.
+/// The [`Error`] says whether the command failed, was not executed, or may have been executed. A node without a leader
+/// or quorum returns an error within seconds.
 ///
 /// # Cancel safety
-/// Dropped before its core has taken it, it is not carried out. Dropped later, it may or may not
-/// be; nothing else is harmed.
+/// A call that is dropped while still queued is not executed. If it is dropped later, it may or may not be executed.
+/// Other calls are unaffected.
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Call {
     pub(crate) stage: Stage,
 }
 
-/// How far a call is.
+/// The progress of a call.
 pub(crate) enum Stage {
     New(Origin, Request),
     Refused(Error),
@@ -41,9 +39,9 @@ pub(crate) enum Stage {
     Done,
 }
 
-/// Where a call comes from, and so where it goes.
+/// The source of a call, which determines its queue.
 pub(crate) enum Origin {
-    /// It stands by itself.
+    /// A call outside any session.
     Standalone(Arc<CallQueue>),
     Session(Arc<SessionKey>),
 }
@@ -89,7 +87,7 @@ impl Call {
         }
     }
 
-    /// How fresh what it reads must be, where that differs from the session's or the node's level.
+    /// Overrides the session's or node's consistency level for this call.
     pub fn at(mut self, consistency: Consistency) -> Call {
         if let Stage::New(_, request) = &mut self.stage {
             request.consistency = Some(consistency);
@@ -97,8 +95,7 @@ impl Call {
         self
     }
 
-    /// How durable what it writes must be before it is answered, where that differs from the
-    /// session's or the node's level.
+    /// Overrides the session's or node's durability level for this call.
     pub fn with(mut self, durability: Durability) -> Call {
         if let Stage::New(_, request) = &mut self.stage {
             request.durability = Some(durability);
@@ -114,7 +111,7 @@ impl Call {
         self
     }
 
-    /// Sends it and waits for the reply on this thread. Not for threads that run an executor.
+    /// Sends the call and blocks until the reply arrives. Do not call it from async code.
     ///
     /// # Errors
     /// See [`Call`].
@@ -182,7 +179,7 @@ impl fmt::Debug for Call {
     }
 }
 
-/// What the core answered, for the application.
+/// Parses the core's encoded reply.
 fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
     match parse(&bytes) {
         Some(Reply::Error(text)) => Err(Error::from_reply(text)),
@@ -196,21 +193,20 @@ fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
     }
 }
 
-/// A call as its future and its core share it.
+/// The state that a call's future and its core share.
 pub(crate) struct Pending(Mutex<State>);
 
 enum State {
-    /// In line.
     Queued(Request, Waker),
-    /// In its core's hands.
+    /// The core has dequeued the call.
     Dequeued(Waker),
-    /// The reply, as the engine encodes it.
+    /// Holds the RESP-encoded reply.
     Completed(Result<Vec<u8>, Error>),
-    /// Nobody waits for it.
+    /// The future was dropped, or has consumed the reply.
     Abandoned,
 }
 
-/// A call in its core's hands.
+/// A call that its core has dequeued.
 pub(crate) struct DequeuedCall {
     pub request: Request,
     pub call: Arc<Pending>,
@@ -221,7 +217,7 @@ impl Pending {
         Pending(Mutex::new(State::Queued(request, waker)))
     }
 
-    /// Its core takes it, unless its future was dropped.
+    /// Moves the request to the core, unless the future was dropped.
     pub fn take(call: Arc<Pending>) -> Option<DequeuedCall> {
         let request = {
             let mut state = call.0.lock();
@@ -239,20 +235,20 @@ impl Pending {
         request.map(|request| DequeuedCall { request, call })
     }
 
-    /// Resolves its future. The first answer counts.
+    /// Resolves the future. Only the first result counts.
     pub fn complete(&self, result: Result<Vec<u8>, Error>) {
         let mut state = self.0.lock();
         if let State::Queued(_, waker) | State::Dequeued(waker) = &mut *state {
             let waker = std::mem::replace(waker, Waker::noop().clone());
             let before = std::mem::replace(&mut *state, State::Completed(result));
-            // A waker may do anything: it is called without the lock.
+            // A waker can run arbitrary code, so release the lock first.
             drop(state);
             drop(before);
             waker.wake();
         }
     }
 
-    /// The answer, if it has come; else `waker` is woken when it comes.
+    /// Returns the result if it is ready; otherwise registers `waker`.
     fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
         let mut state = self.0.lock();
         match &mut *state {
@@ -269,13 +265,12 @@ impl Pending {
         }
     }
 
-    /// Nobody waits for it any more. Answers whether it was still in line.
+    /// Marks the future as dropped. Returns whether the call was still queued.
     fn abandon(&self) -> bool {
         let before = std::mem::replace(&mut *self.0.lock(), State::Abandoned);
         matches!(before, State::Queued(..))
     }
 
-    /// Whether nobody waits for it.
     pub fn is_abandoned(&self) -> bool {
         matches!(*self.0.lock(), State::Abandoned)
     }

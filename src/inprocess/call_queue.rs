@@ -11,14 +11,14 @@ use crate::sync::Mutex;
 use super::call::{DequeuedCall, Pending};
 use super::error::Error;
 
-/// Fewer calls than this that nobody waits for any more are left in a line.
+/// A FIFO is purged only once it holds at least this many abandoned calls.
 const PURGE_ABANDONED_MIN: usize = 64;
 
-/// One core's lines.
+/// The call queues of one core.
 #[derive(Default)]
 pub(crate) struct CallQueue {
     queues: Mutex<Queues>,
-    /// Something was put in line since the core looked.
+    /// Set when work is enqueued, and cleared when the core polls.
     has_work: AtomicBool,
     doorbell: OnceLock<Doorbell>,
 }
@@ -28,7 +28,7 @@ struct Queues {
     closed: bool,
     calls: Fifo,
     sessions: HashMap<u64, SessionFifo>,
-    /// Sessions to look at, each once.
+    /// Sessions with pending work, without duplicates.
     ready: VecDeque<u64>,
     session_next: u64,
 }
@@ -36,7 +36,7 @@ struct Queues {
 #[derive(Default)]
 struct Fifo {
     calls: VecDeque<Arc<Pending>>,
-    /// Those of them whose futures were dropped.
+    /// The number of queued calls whose futures were dropped.
     abandoned: usize,
 }
 
@@ -47,19 +47,19 @@ struct SessionFifo {
     ended: bool,
 }
 
-/// The core's side while it takes calls.
+/// The core's receiver of dequeued calls.
 pub(crate) trait CallSink {
-    /// How many calls it has room for: of a session, or standing by themselves.
+    /// How many more calls the core accepts from `session`, or standalone calls if that is `None`.
     fn capacity(&self, session: Option<u64>) -> usize;
 
     fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall);
 
-    /// The session is no more, and all its calls were taken.
+    /// Called when a session has been dropped and all its calls are dequeued.
     fn end_session(&mut self, session: u64);
 }
 
 impl CallQueue {
-    /// How to wake the core. Once, before the first call.
+    /// Sets the doorbell that wakes the core. Called once, before the first call.
     pub fn connect(&self, doorbell: Doorbell) {
         // There is one core, and so one doorbell.
         let _ = self.doorbell.set(doorbell);
@@ -72,7 +72,7 @@ impl CallQueue {
         }
     }
 
-    /// Opens a session. Answers its number.
+    /// Opens a session and returns its number.
     pub fn open_session(&self) -> u64 {
         let mut queues = self.queues.lock();
         let number = queues.session_next;
@@ -81,7 +81,7 @@ impl CallQueue {
         number
     }
 
-    /// Nobody has the session any more.
+    /// Marks a session as dropped.
     pub fn end_session(&self, number: u64) {
         let mut queues = self.queues.lock();
         if let Some(session) = queues.sessions.get_mut(&number) {
@@ -92,7 +92,7 @@ impl CallQueue {
         self.wake_core();
     }
 
-    /// Puts a call in line.
+    /// Enqueues a call.
     ///
     /// # Errors
     /// The core has stopped.
@@ -103,7 +103,7 @@ impl CallQueue {
         }
     }
 
-    /// Puts calls in line, one behind the other. Gives them back where the core has stopped.
+    /// Enqueues calls in order. Returns them if the core has stopped.
     pub fn push_all<C>(&self, session: Option<u64>, calls: C) -> Option<C>
     where
         C: IntoIterator<Item = Arc<Pending>>,
@@ -125,7 +125,7 @@ impl CallQueue {
         None
     }
 
-    /// A call's future was dropped before the call was taken.
+    /// Records that the future of a queued call was dropped.
     pub fn record_abandoned(&self, session: Option<u64>) {
         let mut queues = self.queues.lock();
         let fifo = match session {
@@ -137,13 +137,13 @@ impl CallQueue {
         }
     }
 
-    /// Whether something was put in line since the last [`CallQueue::drain_into`].
+    /// Whether work was enqueued since the last [`CallQueue::drain_into`].
     #[inline]
     pub fn has_work(&self) -> bool {
         self.has_work.load(Ordering::Acquire)
     }
 
-    /// Gives the core what it has room for. Answers whether something is left.
+    /// Dequeues as many calls as `sink` has capacity for. Returns whether any remain.
     pub fn drain_into(&self, sink: &mut impl CallSink) -> bool {
         self.has_work.store(false, Ordering::Release);
         let mut queues = self.queues.lock();
@@ -170,7 +170,7 @@ impl CallQueue {
         !queues.calls.calls.is_empty() || !queues.ready.is_empty()
     }
 
-    /// Takes no more calls, and tells those in line so.
+    /// Rejects all queued and future calls.
     pub fn close(&self) {
         let mut queues = self.queues.lock();
         queues.closed = true;
@@ -178,7 +178,7 @@ impl CallQueue {
         for session in queues.sessions.values_mut() {
             refused.append(&mut session.fifo.calls);
         }
-        // A waker may do anything: it is called without the lock.
+        // A waker can run arbitrary code, so release the lock first.
         drop(queues);
         for call in refused {
             call.complete(Err(Error::stopped()));
@@ -219,7 +219,7 @@ impl Fifo {
         }
     }
 
-    /// Lets go of what nobody waits for once that is half of the line: a move for each call.
+    /// Purges abandoned calls once they make up half of the FIFO, which is amortized O(1) per call.
     fn record_abandoned(&mut self) {
         self.abandoned += 1;
         if self.abandoned >= PURGE_ABANDONED_MIN && self.abandoned * 2 >= self.calls.len() {

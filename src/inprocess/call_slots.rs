@@ -1,5 +1,5 @@
-//! The front that dispatches a core's in-process calls. Each session and each standalone call in flight
-//! has a slot with the [`Client`] that a connection would have.
+//! The frontend that dispatches a core's in-process calls. Each session and each standalone call in flight has a slot
+//! with the [`Client`] that a connection would have.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,11 +20,10 @@ use super::call::{DequeuedCall, Pending};
 use super::call_queue::{CallQueue, CallSink};
 use super::error::Error;
 
-/// Set in the client ids of calls. Those of connections are below 2^56.
+/// The flag bit in the client ids of calls. Connection ids are below 2^56.
 pub(crate) const CALL: u64 = 1 << 63;
 
-/// Bits of a slot's index in the id that the engine knows it by; the rest counts how often the
-/// index was given to somebody.
+/// The low bits of a client id hold the slot's index. The bits above them hold its generation.
 const INDEX_BITS: u32 = 24;
 
 /// One core's slots.
@@ -33,25 +32,25 @@ pub(crate) struct CallSlots {
     shared: SharedClients,
     slots: Vec<CallSlot>,
     free: Vec<u32>,
-    /// Slots of sessions, by the sessions' numbers.
+    /// Maps session numbers to client ids.
     sessions: HashMap<u64, u64>,
-    /// Calls that stand by themselves and were not dispatched yet.
+    /// Standalone calls that are not dispatched yet.
     standalone: VecDeque<DequeuedCall>,
-    /// The slot of the first of them, while an answer from other cores or nodes is on its way there.
+    /// The slot of the first call in `standalone`, while it waits for a response from other cores or nodes.
     standalone_slot: Option<u64>,
-    /// Such calls under way.
+    /// The number of standalone calls in flight.
     in_flight: usize,
     /// Sessions with calls that were not dispatched yet.
     waiting: Vec<u64>,
     /// Slots that were written to.
     dirty: Vec<u64>,
-    /// What calls waited for that nobody wants any more.
+    /// The waits of abandoned blocking calls, which the engine must cancel.
     cancelled_waits: Vec<Wait>,
-    /// Something was left in the queue for want of room.
+    /// Calls remain in the queue for lack of capacity.
     has_backlog: bool,
     open: bool,
     closing: bool,
-    /// Nobody is waited for any more.
+    /// Shutdown no longer waits for calls in flight.
     abandoned: bool,
 }
 
@@ -60,29 +59,29 @@ struct CallSlot {
     client: Client,
     generation: u32,
     is_used: bool,
-    /// The session that has it; `None`: a call that stands by itself.
+    /// The owning session; `None` for a standalone call.
     session: Option<u64>,
-    /// Its calls that were not dispatched yet, and those that await their replies.
+    /// Calls that are not dispatched yet, and calls that await their replies.
     waiting: VecDeque<DequeuedCall>,
     in_flight: VecDeque<Arc<Pending>>,
-    /// Nobody has its session any more.
+    /// The session has been dropped.
     ended: bool,
-    /// It was closed by `CLIENT KILL`.
+    /// The session was closed by `CLIENT KILL`.
     killed: bool,
-    /// Its call waits for a key, and is to be given up.
+    /// The slot's call is blocked on a key, and is being cancelled.
     is_cancelling: bool,
     dirty: bool,
 }
 
 impl CallSlot {
-    /// Whether a core that stops need not wait for it.
+    /// Whether shutdown can proceed without waiting for this slot.
     fn is_drained(&self) -> bool {
         self.in_flight.is_empty() || self.client.awaits_replicas
     }
 }
 
 impl CallSlots {
-    /// Those of one core. `shared` is what all cores count together.
+    /// Creates one core's slots. `shared` holds the client counters of all cores.
     pub fn new(queue: Arc<CallQueue>, shared: SharedClients) -> CallSlots {
         CallSlots {
             queue,
@@ -109,7 +108,7 @@ impl CallSlots {
         (slot.is_used && id == id_of(index_of(id), slot.generation)).then_some(slot)
     }
 
-    /// Gives a slot.
+    /// Allocates a slot and returns its client id.
     fn allocate(&mut self, session: Option<u64>, proxied: Option<&str>, now_ms: u64) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push(CallSlot::default());
@@ -119,7 +118,7 @@ impl CallSlots {
         (slot.is_used, slot.session, slot.client.written) = (true, session, 0);
         slot.client.forwarding.written.clear();
         slot.client.session = Session {
-            // A call that stands by itself is no client that anybody could name.
+            // A standalone call gets no `CLIENT ID`, because no command can refer to it.
             id: session.map_or(0, |_| self.shared.next_client_id()),
             login: match proxied {
                 Some(_) => Login::default(),
@@ -138,14 +137,13 @@ impl CallSlots {
         id_of(index as usize, slot.generation)
     }
 
-    /// Takes a slot back. Replies that still come for it find nobody.
+    /// Frees a slot. Late replies to it are discarded.
     fn release(&mut self, id: u64) {
         let Some(slot) = self.get(id) else {
             return;
         };
         let generation = slot.generation.wrapping_add(1);
-        // What an answered call used is used again; a session's state, and what awaits a reply, is
-        // not.
+        // Reuse the buffers of a completed standalone call. Reset a slot that has session state or pending replies.
         let is_clean = slot.session.is_none() && slot.client.is_idle() && !slot.dirty;
         if is_clean {
             slot.client.out.clear();
@@ -170,7 +168,7 @@ impl CallSlots {
         }
     }
 
-    /// Hands a call to the engine. Gives it back where it has to come again.
+    /// Dispatches a call to the engine. Returns the call if it must be retried later.
     fn dispatch(
         &mut self,
         id: u64,
@@ -202,7 +200,7 @@ impl CallSlots {
         if let Some(proxied) = proxied {
             slot.client.session.login = proxied;
         }
-        // What the call changed itself stays where it had no level of its own.
+        // Restore only overridden levels: the command itself may have changed the others.
         if request.consistency.is_some() {
             slot.client.session.consistency = consistency;
         }
@@ -217,7 +215,7 @@ impl CallSlots {
         None
     }
 
-    /// Dispatches calls that stand by themselves, in order. Answers whether there were any.
+    /// Dispatches standalone calls in order. Returns whether any was dispatched.
     fn run_standalone(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         while let Some(dequeued) = self.standalone.pop_front() {
@@ -240,7 +238,7 @@ impl CallSlots {
         any
     }
 
-    /// Dispatches sessions' calls, each session's in order. Answers whether there were any.
+    /// Dispatches each session's calls in order. Returns whether any was dispatched.
     fn run_sessions(&mut self, engine: &mut Engine) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.waiting) {
@@ -258,7 +256,7 @@ impl CallSlots {
         any
     }
 
-    /// Gives a slot's replies to its calls, and takes it back where it is not needed any more.
+    /// Delivers a slot's replies to its calls, and frees the slot if it is no longer needed.
     fn deliver_replies(&mut self, id: u64) {
         let is_queued = self.standalone_slot == Some(id);
         let Some(slot) = self.get(id) else {
@@ -296,7 +294,7 @@ impl CallSlots {
         }
     }
 
-    /// Lets go of calls that may never be answered (`WAIT`, `BLPOP`) and that nobody waits for.
+    /// Cancels abandoned calls that could block forever (`WAIT`, `BLPOP`).
     fn cancel_abandoned(&mut self) {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
@@ -325,7 +323,7 @@ impl CallSlots {
         }
     }
 
-    /// Refuses what was taken and not dispatched.
+    /// Rejects the calls that were dequeued but not dispatched.
     fn reject_waiting(&mut self) {
         let mut refused = std::mem::take(&mut self.standalone);
         if let Some(id) = self.standalone_slot.take() {
@@ -340,7 +338,7 @@ impl CallSlots {
     }
 }
 
-/// What the engine knows a slot by: unlike that of whoever had it before.
+/// A slot's client id. The generation distinguishes it from earlier uses of the slot.
 fn id_of(index: usize, generation: u32) -> u64 {
     CALL | u64::from(generation) << INDEX_BITS | index as u64
 }
@@ -488,7 +486,7 @@ impl Front for CallSlots {
 }
 
 impl Drop for CallSlots {
-    /// The core ends, in whatever way: nobody is left waiting.
+    /// Resolves all remaining calls, however the core exits.
     fn drop(&mut self) {
         self.queue.close();
         self.reject_waiting();

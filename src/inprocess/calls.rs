@@ -12,20 +12,20 @@ use super::Reply;
 use super::call::{Call, Pending, Stage};
 use super::error::Error;
 
-/// Calls that are sent together, from [`Node::execute_all`](crate::embed::Node::execute_all) and
-/// [`Session::execute_all`](crate::embed::Session::execute_all): for many small ones, that costs a part of what each by
-/// itself would. Their answers come together, in the order of the commands. A future of any executor, or
-/// [waited for](Calls::wait) by a thread.
+/// A batch of calls, from [`Node::execute_all`](crate::embed::Node::execute_all) or
+/// [`Session::execute_all`](crate::embed::Session::execute_all). For many small commands it is much cheaper than
+/// separate calls. It resolves to all results, in command order. Await it on any executor, or block with
+/// [`wait`](Calls::wait).
 ///
 /// # Errors
-/// Each has its own, as of a [`Call`]: some may be done, and others not.
+/// Each command has a separate result, as for a [`Call`]: some may succeed while others fail.
 ///
 /// # Cancel safety
-/// As of a [`Call`]: what was not taken by its core is not done.
+/// As for a [`Call`]: commands that are still queued are not executed.
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Calls {
     calls: Vec<Call>,
-    /// From the last one on.
+    /// The results so far, in reverse order.
     results: Vec<Result<Reply, Error>>,
     is_sent: bool,
 }
@@ -43,22 +43,22 @@ impl Calls {
         Calls::new(self.calls.into_iter().map(change).collect())
     }
 
-    /// As [`Call::at`], for all of them.
+    /// Applies [`Call::at`] to every call.
     pub fn at(self, consistency: Consistency) -> Calls {
         self.each(|call| call.at(consistency))
     }
 
-    /// As [`Call::with`], for all of them.
+    /// Applies [`Call::with`] to every call.
     pub fn with(self, durability: Durability) -> Calls {
         self.each(|call| call.with(durability))
     }
 
-    /// Sends them and waits for all answers on this thread. Not for threads that run an executor.
+    /// Sends the calls and blocks until all have completed. Do not call it from async code.
     pub fn wait(self) -> Vec<Result<Reply, Error>> {
         block_on(self)
     }
 
-    /// Puts them in line, those of one core in one piece.
+    /// Enqueues the calls, in one batch per core.
     fn send(&mut self) {
         let is_new = |call: &&mut Call| matches!(call.stage, Stage::New(..));
         let mut remaining: Vec<&mut Call> = self.calls.iter_mut().filter(is_new).collect();
@@ -74,7 +74,7 @@ impl Calls {
             for call in batch {
                 call.stage = match std::mem::replace(&mut call.stage, Stage::Done) {
                     Stage::New(origin, request) => {
-                        // Nobody is woken by it, unless it is the one that is waited for.
+                        // Only the call that is being polled gets a real waker.
                         let one = Arc::new(Pending::new(request, Waker::noop().clone()));
                         pending.push(one.clone());
                         Stage::Sent(origin, one)
@@ -97,7 +97,7 @@ impl Future for Calls {
         if !std::mem::replace(&mut self.is_sent, true) {
             self.send();
         }
-        // When the last one is answered, the others mostly are as well.
+        // Poll the last call first: once it completes, the others usually have too.
         while let Some(last) = self.calls.last_mut() {
             let result = ready!(Pin::new(last).poll(context));
             self.results.push(result);

@@ -2,24 +2,22 @@
 
 use std::fmt;
 
-/// Why a call was not answered with a reply. The text is the one that a client of a server would
-/// see, its code word first.
+/// The error of a call. Each variant holds the message that a Redis client would see, starting with the error code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Error {
-    /// The command's own error (`WRONGTYPE ..`, `ERR syntax error`): it was carried out, or looked
-    /// at, and this is its outcome. It would be the same again.
+    /// The command's error reply (`WRONGTYPE ..`, `ERR syntax error`), from validating or executing it.
     Command(String),
-    /// Nothing was done: no leader, no quorum, too much in flight. Safe to try again.
+    /// Nothing was done: there is no leader or quorum, or too much is in flight. Safe to retry.
     Unavailable(String),
-    /// It may or may not have been carried out, now or later: not to be repeated blindly. Also
-    /// said of reads that were under way when the node stopped.
+    /// The command may or may not have been executed, and may still be. Do not retry it blindly. Also returned for
+    /// reads that were in flight when the node stopped.
     Uncertain(String),
-    /// Nothing was done: the node has been stopped, or has failed. It will answer no more.
+    /// Nothing was done: the node has stopped or failed, and serves no more calls.
     Stopped(String),
 }
 
 impl Error {
-    /// The text, code word first.
+    /// The message, starting with the error code.
     pub fn text(&self) -> &str {
         match self {
             Error::Command(text)
@@ -34,7 +32,7 @@ impl Error {
         matches!(self, Error::Unavailable(_) | Error::Stopped(_))
     }
 
-    /// Sorts an error reply by its code word.
+    /// Classifies an error reply by its code.
     pub(crate) fn from_reply(text: String) -> Error {
         match text.split(' ').next().unwrap_or_default() {
             "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "MOVED" | "MISCONF" => Error::Unavailable(text),
@@ -44,12 +42,12 @@ impl Error {
         }
     }
 
-    /// The core was to stop and had not begun with the call.
+    /// The error for a call that was not dispatched before shutdown.
     pub(crate) fn stopped() -> Error {
         Error::from_reply(crate::error::Unavailable::Stopping.to_string())
     }
 
-    /// The core ended while the call was under way.
+    /// The error for a call that was in flight when its core exited.
     pub(crate) fn abandoned() -> Error {
         Error::Uncertain("UNCERTAIN the node stopped while the command was under way".into())
     }

@@ -14,9 +14,9 @@
 //!   is lost.
 //! - A future owns its request and reply, so the live futures bound the queue. A core dequeues no
 //!   more than the bounds in `limits`.
-//! - A session's calls run and are answered in the order in which they were first polled.
-//! - No core waits for an application thread: shared locks are held for a few moves only.
-//! - Only answered futures outlive the node.
+//! - A session's calls run and complete in the order in which they were first polled.
+//! - No core waits for an application thread: shared locks are held only briefly.
+//! - Every pending future is resolved before the node exits.
 //!
 //! Not done here: commands with several replies, which need a connection (`Node::connect`).
 

@@ -11,7 +11,7 @@ use super::error::Error;
 
 const USE_CONNECTION: &str = "a call has one reply: listen on a connection to one of the nodes";
 
-/// Commands that mean a connection, with what an application does instead.
+/// Commands that need a connection, each with an alternative for applications.
 const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("quit", "there is no connection to close: drop the session"),
     ("shutdown", "the application stops its node: Node::stop"),
@@ -26,7 +26,7 @@ const CONNECTION_COMMANDS: &[(&str, &str)] = &[
     ("client|tracking", USE_CONNECTION),
 ];
 
-/// Commands that change a session, so that they mean nothing without one.
+/// Commands that change session state, and so need a session.
 const SESSION_COMMANDS: &[&str] = &[
     "multi",
     "exec",
@@ -44,16 +44,16 @@ const SESSION_COMMANDS: &[&str] = &[
     "client|setinfo",
 ];
 
-/// A request, with levels of its own where it has any.
+/// A command with its optional level overrides.
 pub(crate) struct Request {
     args: OwnedArgs,
-    /// Its command, where that has no name that somebody could say.
+    /// The resolved command, if it is internal or must not be looked up by name.
     pub internal: Option<&'static Spec>,
     pub consistency: Option<Consistency>,
     pub durability: Option<Durability>,
-    /// Where the person is who makes it, if that is not the application itself.
+    /// The address of the remote client that the application acts for, if any.
     pub proxied: Option<Arc<str>>,
-    /// No user's rules bind it, whoever makes it.
+    /// Skip ACL checks, even for a remote client.
     pub bypasses_acl: bool,
 }
 
@@ -61,7 +61,7 @@ impl Request {
     /// Copies the arguments of a command, its name first.
     ///
     /// # Errors
-    /// None, or too large ones, as a server would say.
+    /// There are no arguments, or they exceed the server's size limits.
     pub fn new<I>(args: I) -> Result<Request, Error>
     where
         I: IntoIterator<Item: AsRef<[u8]>>,
@@ -83,10 +83,10 @@ impl Request {
         Ok(Request::of(owned, None))
     }
 
-    /// A command of this program's own, with its arguments.
+    /// Builds a request for the internal command `id`.
     ///
     /// # Errors
-    /// They are too large together.
+    /// The arguments' total size is too large.
     pub fn internal(id: u16, args: &[Vec<u8>]) -> Result<Request, Error> {
         if args.iter().map(Vec::len).sum::<usize>() > REQUEST_BYTES_MAX {
             let text = "ERR what is to be written together is too large";
@@ -110,10 +110,10 @@ impl Request {
         self.args.args()
     }
 
-    /// Its command, where there is one: what is wrong with it is said by the engine.
+    /// Resolves the command. Returns `None` for an invalid one, which the engine reports.
     ///
     /// # Errors
-    /// A command that has no meaning here, or none without a session.
+    /// The command needs a connection, or needs a session and `in_session` is false.
     pub fn check(&self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
         let args = self.args();
         let spec = resolve(args).ok();

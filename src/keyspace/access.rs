@@ -1,41 +1,41 @@
-//! When keys were last touched, or how often: what an eviction policy chooses by.
+//! Tracks key accesses for LRU and LFU eviction.
 //!
-//! As in Redis 7.2 (`evict.c`) an entry has 24 bits for it: seconds, which come round every 194 days, or
-//! 16 bits of minutes and a counter of 8, which grows ever more rarely and falls with time.
+//! As in Redis 7.2 (`evict.c`), an entry has a 24-bit clock. For LRU it holds seconds and wraps every 194 days. For LFU
+//! it holds 16 bits of minutes and an 8-bit logarithmic counter that decays over time.
 //!
 //! Invariants
-//! - Nothing a replica has to agree on follows from a clock: reads differ between them.
-//! - An entry gets a clock when it is written or touched while a policy asks for one, and in no other case:
-//!   without a policy clocks take neither memory nor time.
+//! - No replicated state is derived from a clock, since replicas serve different reads.
+//! - An entry gets a clock only when it is accessed under an LRU or LFU policy. Otherwise clocks cost no memory or
+//!   time.
 
 use super::entry::Clock;
 use super::table::Slot;
 
-/// Counter of a key that is new: it is not to go before it had a chance.
+/// The LFU counter of a new key, which keeps it from being evicted immediately.
 const COUNTER_INITIAL: u8 = 5;
 
-/// What is kept of accesses.
+/// The access statistic that the eviction policy needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AccessTracking {
-    /// No policy asks.
+    /// The policy needs none.
     #[default]
     Off,
-    /// When a key was last touched: `allkeys-lru` and `volatile-lru`.
+    /// The time of the last access: `allkeys-lru` and `volatile-lru`.
     Recency,
-    /// How often, of late: `allkeys-lfu` and `volatile-lfu`.
+    /// The recent access frequency: `allkeys-lfu` and `volatile-lfu`.
     Frequency {
-        /// How much more rarely the counter grows the higher it is (`lfu-log-factor`).
+        /// Slows the counter's growth as it rises (`lfu-log-factor`).
         log_factor: u32,
         /// Minutes in which the counter falls by one; 0 = never (`lfu-decay-time`).
         decay_minutes: u32,
     },
 }
 
-/// Makes clocks, as the policy wants them.
+/// Computes access clocks for the current policy.
 #[derive(Default)]
 pub(super) struct AccessTracker {
     tracking: AccessTracking,
-    /// Drawn from to let counters grow rarely.
+    /// The random state for probabilistic increments.
     seed: u64,
 }
 
@@ -53,7 +53,7 @@ impl AccessTracker {
         self.tracking == AccessTracking::Off
     }
 
-    /// The clock of a key that is touched now; `before` is what it had, `None` for a new one.
+    /// Returns a key's clock after an access at `now_ms`. `before` is `None` for a new key.
     #[inline]
     pub fn next(&mut self, before: Option<Clock>, now_ms: u64) -> Option<Clock> {
         match self.tracking {
@@ -74,14 +74,14 @@ impl AccessTracker {
         }
     }
 
-    /// Notes in an entry that it is touched. Answers how many bytes more it takes.
+    /// Records an access in `entry`. Returns the change in its size, in bytes.
     #[inline]
     pub fn touch(&mut self, entry: &mut Slot<'_>, now_ms: u64) -> isize {
         let clock = self.next(entry.view().clock(), now_ms);
         clock.map_or(0, |clock| entry.change(|entry| entry.set_clock(clock)))
     }
 
-    /// As [`AccessTracker::touch`], of an entry that a mutation of this version changes.
+    /// Like [`AccessTracker::touch`], and also sets the entry's version.
     #[inline]
     pub fn stamp(&mut self, entry: &mut Slot<'_>, version: u64, now_ms: u64) -> isize {
         let grown = entry.change(|entry| entry.set_version(version));
@@ -91,9 +91,9 @@ impl AccessTracker {
         }
     }
 
-    /// One more, with a chance that falls as the counter grows.
+    /// Increments the counter with a probability that falls as it grows.
     fn increment(&mut self, counter: u8, log_factor: u32) -> u8 {
-        // SplitMix64 (Steele et al., OOPSLA 2014), of which the upper half will do.
+        // SplitMix64 (Steele et al., OOPSLA 2014), shortened: only the upper half is used.
         self.seed = self.seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.seed ^ self.seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let above = u64::from(counter.saturating_sub(COUNTER_INITIAL));
@@ -125,8 +125,7 @@ mod tests {
         }
     }
 
-    /// What Redis' `redis.conf` says of a factor of 10: about 10 after 100 touches, 18 after 1000, 142 after
-    /// 100,000.
+    /// With a factor of 10, Redis' counter is about 10 after 100 accesses, 18 after 1000 and 142 after 100,000.
     #[test]
     fn lfu_counters_grow_logarithmically_and_decay() {
         let mut tracker = AccessTracker::default();

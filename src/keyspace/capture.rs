@@ -1,22 +1,19 @@
-//! One database's part in a checkpoint: its exact content at a position of the log, written out in
-//! slices while mutations go on.
+//! Captures one database for a checkpoint: its exact content at a log position, serialized in slices while mutations
+//! continue.
 //!
-//! A walk goes over the table in the order of scans, which no split or merge changes, and skips
-//! what changed since. Before a key that the walk has not come to changes, leaves or is lent, its
-//! old image is written: early, into a buffer that the next slice hands out.
+//! The capture walks the table in scan order, which segment splits and merges preserve, and skips newer entries. Before
+//! an unvisited key is changed, removed or lent, its old image is written early, to a buffer that the next slice
+//! drains.
 //!
 //! Invariants
-//! - An entry belongs to the image when its version is at most `upto_version`; it is written
-//!   exactly once, by the walk or early. Of an image that is a layer on another (`checkpoint/`), only
-//!   what is newer than that one.
-//! - At the beginning no loan is out and none is in. So an entry of the image that is *put* in
-//!   under the capture was written already, where it was taken: those keys are remembered until
-//!   the walk has passed them.
-//! - A table that is cleared away under the walk is kept and walked to its end. Nothing that is
-//!   in its successor belongs to the image.
+//! - An entry with a version of at most `upto_version` is written exactly once, by the walk or early. An incremental
+//!   capture (`checkpoint/`) writes only entries newer than the previous checkpoint.
+//! - No loan is outstanding at the start. So an old entry inserted during the capture was already written when it was
+//!   taken out. Such keys are remembered until the walk passes them.
+//! - A table that is flushed during the walk is retained and walked to its end. Its replacement holds nothing of the
+//!   image.
 //!
-//! Not done here: a value in pieces. Its shard does nothing else while it is written, however many members
-//! it has.
+//! Values are never split: the shard is blocked while one is serialized, however large it is.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -27,42 +24,41 @@ use super::entry::EntryRef;
 use super::table::{Hash64, Table};
 use super::tombstones::{Block, Tombstones};
 
-/// Entries that the walk looks at in one go: about a segment of the table, so that none is hashed
-/// twice in a slice.
+/// Entries per step of the walk: about one table segment, so that no entry is hashed twice in a slice.
 const STEP_ENTRIES: usize = 1024;
 
-/// What an entry costs of a slice's budget besides the bytes it writes: time to look at it.
+/// The cost of visiting an entry, charged to a slice's byte budget.
 const VISIT_COST_BYTES: usize = 16;
 
-/// The same for an entry that has to be looked for.
+/// The cost of looking up an entry by its hash.
 const FIND_COST_BYTES: usize = 128;
 
-/// A checkpoint under way in one database.
+/// The state of one database's capture.
 pub(super) struct Capture {
     /// The database's number at the position of the image; a swap does not change it.
     db: u8,
     versions: Versions,
     head: Option<Head>,
-    /// Keys that went since the checkpoint before, see [`keys_of`], and those that came or changed. Where
-    /// these were too many, the walk looks at all.
+    /// The keys removed since the previous checkpoint (see [`keys_of`]), and those added or changed. If `changed`
+    /// overflowed, the walk visits every entry.
     removed: Vec<Vec<u8>>,
     changed: Option<DirtyHashes>,
     tombstones: VecDeque<(u16, Block)>,
-    /// Every entry at a lower place in scan order was dealt with.
+    /// All entries before this position in scan order are done.
     cursor: u64,
     walked: bool,
-    /// Images of entries that the walk had not come to when they changed.
+    /// Old images of entries that changed before the walk reached them.
     early: Vec<u8>,
-    /// Keys of the image that were written before they were put into the table.
+    /// Keys that were already written when they were inserted into the table.
     written: HashSet<Box<[u8]>>,
-    /// The table of the image when the database was cleared since.
+    /// The captured table, if the database has since been flushed.
     flushed_table: Option<Table>,
 }
 
 /// Versions of the entries that are to be written.
 #[derive(Clone, Copy)]
 struct Versions {
-    /// What is not newer is in the checkpoint before. `None` = nothing is.
+    /// The previous checkpoint covers versions up to this one. `None` for a full capture.
     since: Option<u64>,
     upto: u64,
 }
@@ -73,14 +69,14 @@ impl Versions {
     }
 }
 
-/// What is said of the database before its entries.
+/// The database record that precedes the entries.
 struct Head {
     entries: u64,
     cleared_version: u64,
 }
 
 impl Capture {
-    /// Begins with the image at the present state. O(1) but for a pointer a tombstone block.
+    /// Starts capturing the current state. Copies only one pointer per tombstone block.
     pub fn new(db: u8, upto_version: u64, table: &Table, tombstones: &Tombstones) -> Self {
         Capture {
             db,
@@ -106,7 +102,7 @@ impl Capture {
         }
     }
 
-    /// Leaves out what has not changed behind a version: the checkpoint before has it.
+    /// Restricts the capture to changes after `since_version`, which the previous checkpoint lacks.
     pub fn set_incremental(
         &mut self,
         since_version: Option<u64>,
@@ -116,7 +112,7 @@ impl Capture {
         (self.removed, self.changed) = (removed, changed);
     }
 
-    /// Bytes of images written early that no slice has handed out yet.
+    /// The size of the early images that no slice has drained yet.
     pub fn early_bytes(&self) -> usize {
         self.early.len()
     }
@@ -138,21 +134,21 @@ impl Capture {
         }
     }
 
-    /// To be called when an entry comes into the table as it is: it was written where it came from.
+    /// Call when an entry is inserted with its existing version: its image was written when it was taken out.
     pub fn on_insert(&mut self, hash: Hash64, entry: EntryRef<'_>) {
         if self.is_pending(hash, entry) {
             self.written.insert(entry.key().into());
         }
     }
 
-    /// Takes over the table that was cleared away, where it still has to be read.
+    /// Retains a flushed table if the walk still needs it.
     pub fn on_flush(&mut self, table: Table) {
         if !self.walked && self.flushed_table.is_none() {
             self.flushed_table = Some(table);
         }
     }
 
-    /// Writes until `out` has `limit` bytes or nothing is left. Answers whether nothing is.
+    /// Writes until `out` has `limit` bytes or the capture is complete. Returns whether it is complete.
     ///
     /// O(limit + a segment of the table); a single value is written whole, whatever its size.
     pub fn slice(&mut self, live: &Table, limit: usize, out: &mut Vec<u8>) -> bool {
@@ -183,7 +179,7 @@ impl Capture {
         self.walked && self.tombstones.is_empty() && self.removed.is_empty()
     }
 
-    /// As [`Capture::walk`], by the hashes of what changed.
+    /// Like [`Capture::walk`], but visits only the hashes of changed keys.
     fn walk_changed(
         &mut self,
         table: &Table,
@@ -226,7 +222,7 @@ impl Capture {
             });
             pending.sort_unstable_by_key(|&(order, _)| order);
             for (order, entry) in pending.drain(..) {
-                // Entries of one order cannot be told apart by the cursor: they go together.
+                // The cursor cannot separate entries of equal order, so they go into the same slice.
                 if out.len() >= limit && order != self.cursor {
                     self.cursor = order;
                     return;

@@ -8,14 +8,14 @@ use super::*;
 
 type Content = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
 
-/// What an image is made of: entries, tombstones, database heads.
+/// A decoded image: entries, tombstones and database records.
 #[derive(Default, Debug, PartialEq)]
 struct Image {
     entries: Content,
     tombstones: BTreeMap<(u8, u16), u64>,
     heads: BTreeMap<u8, (u64, u64)>,
     digest: Digest,
-    /// Of a layer alone: keys that are gone.
+    /// The removed keys, in an incremental layer only.
     removed: BTreeSet<(u8, Vec<u8>)>,
 }
 
@@ -82,7 +82,7 @@ impl Image {
         }
     }
 
-    /// Puts a layer on what is below it, in these databases.
+    /// Merges this layer with the previous image, in the masked `databases`.
     fn merge_onto(&mut self, previous: &Content, databases: u16) {
         for (key, content) in previous {
             let is_inherited = databases >> key.0 & 1 == 1 && !self.removed.contains(key);
@@ -94,16 +94,16 @@ impl Image {
     }
 }
 
-/// Mutations at random over a keyspace, with loans that stay out over other mutations.
+/// Random mutations of a keyspace, with loans that span other mutations.
 struct Workload {
     keyspace: Keyspace,
     dice: TestRng,
     version: u64,
     now_ms: u64,
     keys: u64,
-    /// Our own keys that are out, and how they left.
+    /// Local entries that are lent out.
     lent: Vec<(usize, Entry)>,
-    /// Keys of other shards that are in.
+    /// Keys borrowed from other shards.
     borrowed: Vec<(usize, Vec<u8>)>,
     borrows: u64,
     /// The last image that was completed, and its version.
@@ -133,7 +133,7 @@ impl Workload {
         (db, key.into_bytes())
     }
 
-    /// One mutation. `removes` of 10 take keys away.
+    /// Applies one mutation, which is a removal with probability `removes` / 10.
     fn mutate(&mut self, removes: u64) {
         self.version += 1 + self.dice.below(3) * (1 << 24);
         self.now_ms += self.dice.below(3);
@@ -170,7 +170,7 @@ impl Workload {
                     }
                 });
             }
-            // Looks, and changes nothing unless the key is past its expiry.
+            // A lookup that changes nothing unless the key has expired.
             6 => database.lookup_for_write(&key, now_ms, version),
             _ => {
                 for key in database.take_due(now_ms, &mut 3) {
@@ -282,7 +282,7 @@ fn capture_exactly(
     assert!(image.entries == expected.entries, "entries differ");
     assert_eq!(image.digest, expected.digest);
     workload.previous = match workload.dice.below(5) {
-        // It came to nothing on its way to the disk.
+        // Simulate a checkpoint that failed to persist.
         0 => previous,
         _ => Some((version, image.entries)),
     };
@@ -345,7 +345,6 @@ fn capture_flushed_and_swapped(workload: &mut Workload) {
     });
 }
 
-/// After few keys changed, went or came, no more is written than those.
 #[test]
 fn an_incremental_capture_writes_only_changed_keys() {
     let mut workload = Workload::new(3, 40_000);
@@ -380,7 +379,7 @@ fn skipped_entries_count_against_the_slice_budget() {
         let key = format!("k{n}");
         keyspace.db_mut(0).set_string(key.as_bytes(), b"v", 7);
     }
-    // Nothing is old enough for this image, so only looking is paid for.
+    // Every entry is too new for this image, so only the visits are charged.
     keyspace.start_capture(None, 6);
     let mut slices = 1;
     while keyspace.capture_slice(64 * 1024, &mut Vec::new()) == Slice::More {
@@ -429,7 +428,7 @@ fn an_image_installs_into_other_shards() {
         let mut chunk = Vec::new();
         let done = workload.keyspace.capture_slice(5000, &mut chunk) == Slice::Last;
         copy.install_chunk(&chunk).unwrap();
-        // Cut anywhere, it is refused or ends early; it never panics.
+        // A truncated chunk is rejected or ends early, but never panics.
         let mut scratch = Keyspace::new(1);
         for cut in [1, 2, chunk.len() / 2, chunk.len() - 1] {
             let _ = scratch.install_chunk(&chunk[..cut.min(chunk.len())]);

@@ -41,32 +41,32 @@ use super::read_sample::ReadSample;
 /// What happened to a key, or to a whole database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// The key was absent and is there now.
+    /// The key was created.
     Created,
-    /// The key was there, and its value was changed.
+    /// An existing key's value changed.
     Written,
-    /// The key has an expiry from now on, or another one.
+    /// The key's expiry was set or changed.
     ExpirySet,
-    /// The key's expiry was taken away, its value left as it was.
+    /// The key's expiry was removed, and its value is unchanged.
     ExpiryRemoved,
-    /// Something with this name in Redis happened to the key, which was written just before.
+    /// A secondary effect on the key just written, with its Redis event name.
     Secondary(&'static str),
-    /// The key was there and is gone.
+    /// The key was deleted.
     Removed,
-    /// The key was past its expiry and is gone. For readers it was absent before.
+    /// An expired key was deleted. Readers already saw it as absent.
     Expired,
-    /// The key was there and had to make room.
+    /// The key was evicted.
     Evicted,
-    /// Every key of the database is gone.
+    /// All keys of the database were deleted.
     Flushed,
-    /// The database holds the keys of another one.
+    /// The database was swapped with another.
     Swapped,
-    /// A read looked for the key, which is absent. The runner notes it.
+    /// A read did not find the key. Recorded by the runner.
     Missed,
 }
 
 impl Event {
-    /// Its place in a set.
+    /// The event's bit in [`Events`].
     const fn bit(self) -> u16 {
         match self {
             Event::Created => 1,
@@ -84,7 +84,7 @@ impl Event {
     }
 }
 
-/// Stands in a set for no event: what replicas of Redis have to be told is to be written down.
+/// A flag in [`Events`] that is not an event: record commands for propagation to Redis replicas.
 const PROPAGATE_BIT: u16 = 1 << 15;
 
 /// A set of events.
@@ -94,10 +94,9 @@ pub struct Events(u16);
 impl Events {
     pub const NONE: Events = Events(0);
     pub const ALL: Events = Events(u16::MAX);
-    /// Every change, and that it is to be written down for replicas of Redis ([`ChangeSink::propagated`]).
+    /// Every change, plus propagation to Redis replicas ([`ChangeSink::propagated`]).
     pub const PROPAGATED: Events = Events(Events::ALL.0 & !Event::Missed.bit());
 
-    /// These events.
     pub const fn of(events: &[Event]) -> Events {
         let (mut bits, mut at) = (0, 0);
         while at < events.len() {
@@ -122,7 +121,7 @@ impl Events {
         Events(self.0 | others.0)
     }
 
-    /// The same, with nothing written down for replicas of Redis.
+    /// This set without propagation to Redis replicas.
     #[inline]
     pub const fn without_propagation(self) -> Events {
         Events(self.0 & !PROPAGATE_BIT)
@@ -133,7 +132,7 @@ impl Events {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub db: u8,
-    /// Empty where the event is the whole database's.
+    /// Empty for a database-wide event.
     pub key: Text,
     pub event: Event,
 }
@@ -143,16 +142,16 @@ pub struct Change {
 pub struct ChangeSink {
     filter: Events,
     changes: Vec<Change>,
-    /// What was read, for the leader.
+    /// A sample of the keys read, for the leader's eviction policy.
     pub reads: ReadSample,
-    /// What replicas of Redis are to be told.
+    /// The commands to propagate to Redis replicas.
     pub propagated: Propagated,
     /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
     pub scanned: usize,
 }
 
 impl ChangeSink {
-    /// Says which events are to be noted from now on.
+    /// Selects the events to record.
     #[inline]
     pub fn set_filter(&mut self, events: Events) {
         self.filter = events;
@@ -163,35 +162,34 @@ impl ChangeSink {
         self.changes.is_empty()
     }
 
-    /// Empties it.
+    /// Drains the recorded changes.
     pub fn take(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Whether an event is asked for.
+    /// Whether the filter includes `event`.
     #[inline]
     pub fn wants(&self, event: Event) -> bool {
         self.filter.has(event)
     }
 
-    /// What was noted since it was emptied.
+    /// The changes recorded since the last drain.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// Whether more is to be found out of a command than what it changes: what it looks for in vain, or what
-    /// replicas of Redis are to be told of it.
+    /// Whether the runner must also record key misses or propagate commands.
     #[inline]
     pub fn wants_misses_or_propagation(&self) -> bool {
         self.filter.0 & (PROPAGATE_BIT | Event::Missed.bit()) != 0
     }
 
-    /// Whether replicas of Redis are to be told.
+    /// Whether commands are propagated to Redis replicas.
     pub fn propagates(&self) -> bool {
         self.filter.0 & PROPAGATE_BIT != 0
     }
 
-    /// Puts keys that a command looked for in vain before what it changed.
+    /// Records key misses, ahead of the command's changes.
     pub fn record_misses(&mut self, db: u8, keys: Vec<Text>) {
         let missed = keys.into_iter().map(|key| Change {
             db,
@@ -201,7 +199,7 @@ impl ChangeSink {
         self.changes.splice(..0, missed);
     }
 
-    /// Notes an event of a key, if it is asked for.
+    /// Records a key event if the filter includes it.
     #[inline]
     pub(super) fn record(&mut self, event: Event, db: u8, key: &[u8]) {
         if self.filter.has(event) {
@@ -209,7 +207,7 @@ impl ChangeSink {
         }
     }
 
-    /// Notes that a key was set that was there; where it `was_expired` before, it was absent.
+    /// Records an overwrite. An expired key is reported as expired, then created.
     #[inline]
     pub(super) fn record_overwrite(&mut self, db: u8, key: &[u8], was_expired: bool) {
         if was_expired {
@@ -220,7 +218,7 @@ impl ChangeSink {
         }
     }
 
-    /// Notes an event of a whole database, if it is asked for.
+    /// Records a database-wide event if the filter includes it.
     pub(super) fn record_database_event(&mut self, event: Event, db: u8) {
         self.record(event, db, b"");
     }

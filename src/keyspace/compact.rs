@@ -1,33 +1,32 @@
-//! Moves entries out of memory that is mostly free, so that the allocator can give it back.
+//! Active defragmentation: moves entries out of sparse pages, so that the allocator can release them.
 //!
-//! Where values of another length take the place of old ones, holes are left that nothing fits. The keyspace
-//! stays the same for everybody.
+//! Replacing values with ones of another size leaves holes that cannot be reused. Compaction does not change the
+//! keyspace's content.
 
 use crate::limits::DATABASES;
 
 use super::Keyspace;
 
-/// Of so many entries one at least has to move in a round through all: else the holes are elsewhere.
+/// A pass is worthwhile only if it moves more than one in this many entries.
 const VISITS_PER_MOVE_MAX: usize = 64;
 
-/// Between two rounds, after one that moved next to nothing.
+/// The pause after a pass that moved almost nothing.
 const COMPACTION_PAUSE_MS: u64 = 10_000;
 
-/// How far the look around has come.
+/// The progress of the current pass.
 #[derive(Debug, Default)]
 pub struct Compaction {
     db: usize,
     segment: usize,
-    /// In this round through all databases.
+    /// Counted over the current pass through all databases.
     visited: usize,
     moved: usize,
     paused_until_ms: u64,
 }
 
 impl Keyspace {
-    /// Looks at some thousand entries, on from where the last call ended, and moves those that lie where memory
-    /// `is_sparse`: `segments` times, and once in a millisecond. Rests for a while after a round through all that
-    /// moved next to nothing.
+    /// Visits the next `segments` table segments and reallocates the entries whose address `is_sparse`. Runs at most
+    /// once per millisecond, and pauses after a pass that moved almost nothing.
     pub fn compact(
         &mut self,
         compaction: &mut Compaction,

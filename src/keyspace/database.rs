@@ -22,7 +22,7 @@ pub struct Database {
     pub(super) table: Table,
     /// Keys that have an expiry.
     volatile: usize,
-    /// Bytes that the allocator gave for entries and what they lead to.
+    /// Bytes allocated for entries, including out-of-line values.
     pub(super) heap_bytes: usize,
     /// Hashes with at least one field that expires.
     pub(super) volatile_hashes: usize,
@@ -33,9 +33,9 @@ pub struct Database {
     expiry: ExpiryIndex,
     pub(super) accesses: AccessTracker,
     pub(super) tombstones: Tombstones,
-    /// For the next checkpoint.
+    /// The keys changed since the last checkpoint.
     pub(super) dirty_keys: DirtyKeys,
-    /// The checkpoint that is being written, if one is. Whatever changes the table asks for it.
+    /// The running capture, if any. Every change to the table must notify it.
     pub(super) capture: Option<Box<Capture>>,
 }
 
@@ -60,7 +60,7 @@ impl Database {
         }
     }
 
-    /// An empty database of the same order, which goes on counting look-ups.
+    /// An empty database with the same seed, statistics and access tracking.
     pub(super) fn empty_like(&self) -> Self {
         let mut next = Database {
             hits: self.hits.clone(),
@@ -73,7 +73,7 @@ impl Database {
         next
     }
 
-    /// Keys, those past their expiry but not yet removed included (as Redis' DBSIZE).
+    /// The number of keys, including expired ones not yet removed (as Redis' `DBSIZE`).
     pub fn len(&self) -> usize {
         self.table.len()
     }
@@ -106,8 +106,7 @@ impl Database {
         &self.table
     }
 
-    /// The entry of `key`, unless it is absent or past its expiry at `now_ms`. Counted as a read's
-    /// look-up. O(1).
+    /// Returns the entry of `key` unless it is absent or expired at `now_ms`. Counts a keyspace hit or miss. O(1).
     #[inline]
     pub fn get(&self, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.peek(key, now_ms);
@@ -119,27 +118,25 @@ impl Database {
         found
     }
 
-    /// As [`Database::get`], not counted: what a write looks at says nothing of a cache's use. O(1).
+    /// Like [`Database::get`], but counts no hit or miss, as for the lookups of writes. O(1).
     #[inline]
     pub fn peek(&self, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.table.get(self.table.hash(key), key);
         found.filter(|entry| !entry.is_expired(now_ms))
     }
 
-    /// Says what is to be kept of accesses from now on; [`AccessTracking::Off`] at first. Clocks that are there
-    /// stay. O(1).
+    /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Existing clocks are retained. O(1).
     pub fn record_accesses(&mut self, tracking: AccessTracking) {
         self.accesses.set_tracking(tracking);
     }
 
-    /// Whether anything is kept of accesses.
+    /// Whether accesses are tracked.
     #[inline]
     pub fn records_accesses(&self) -> bool {
         !self.accesses.is_off()
     }
 
-    /// Notes that a key was read, if accesses are recorded. Writes note it by themselves. O(1), and nothing
-    /// where none are.
+    /// Records a read of `key` if accesses are tracked. Writes record their own accesses. O(1).
     #[inline]
     pub fn touch(&mut self, key: &[u8], now_ms: u64) {
         if !self.accesses.is_off() {
@@ -151,11 +148,10 @@ impl Database {
         }
     }
 
-    /// About `count` entries drawn at random, of those with an expiry alone if `volatile`: fewer where there
-    /// are fewer, or where many expiries were moved lately. One may come twice. Entries may be past their
-    /// expiry.
+    /// Samples up to `count` random entries, only those with an expiry if `volatile`. Returns fewer if the database is
+    /// small or many expiries changed recently. May return duplicates and expired entries.
     ///
-    /// O(count); for volatile ones O(count + some hundred) steps of a few ns.
+    /// O(count), plus a few hundred cheap steps if `volatile`.
     pub fn sample(&self, count: usize, volatile: bool, seed: u64) -> Vec<EntryRef<'_>> {
         if !volatile {
             return self.table.sample(count, seed);
@@ -169,7 +165,7 @@ impl Database {
         sampled.iter().filter_map(find).collect()
     }
 
-    /// Reads' look-ups that found a key, and that did not.
+    /// The keyspace hits and misses.
     pub fn lookups(&self) -> (u64, u64) {
         (self.hits.get(), self.misses.get())
     }
@@ -182,7 +178,7 @@ impl Database {
         self.evicted_scripts.set(0);
     }
 
-    /// Bytes that the data take: table, entries with all that they lead to, and due times. O(1).
+    /// The memory use of the table, the entries with their values, the expiry index and the dirty keys. O(1).
     pub fn bytes(&self) -> usize {
         self.table.bytes() + self.heap_bytes + self.expiry.bytes() + self.dirty_keys.bytes()
     }
@@ -192,13 +188,13 @@ impl Database {
         self.heap_bytes
     }
 
-    /// The part of [`Database::bytes`] that due times take.
+    /// The part of [`Database::bytes`] that the expiry index takes.
     pub fn expiry_bytes(&self) -> usize {
         self.expiry.bytes()
     }
 
-    /// The entry of `key`, about to change: the checkpoint has its old image, and it bears the
-    /// version and the clock of the change.
+    /// Prepares the entry of `key` for a change: saves its old image for a running capture, then updates its version
+    /// and clock.
     #[inline]
     pub(super) fn prepare_write(
         &mut self,
@@ -217,7 +213,7 @@ impl Database {
         Some(entry)
     }
 
-    /// What a new entry is to bear.
+    /// The metadata for a new entry.
     #[inline]
     pub(super) fn new_meta(&mut self, expires_at_ms: u64, version: u64, now_ms: u64) -> EntryMeta {
         EntryMeta {
@@ -227,7 +223,7 @@ impl Database {
         }
     }
 
-    /// Puts an entry in whose key is not there.
+    /// Inserts an entry whose key is absent.
     pub(super) fn insert(&mut self, hash: Hash64, mut entry: Entry) {
         let fields = entry.structure_mut::<Hash>();
         let next_expiry_ms = fields.and_then(|fields| fields.schedule_expiry(false));
@@ -245,7 +241,7 @@ impl Database {
         self.update_expiry(hash, 0, expires_at_ms);
     }
 
-    /// Takes the entry of `key` out. The checkpoint has its image before it leaves.
+    /// Unlinks the entry of `key`, saving its image for a running capture.
     pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
         let hash = self.table.hash(key);
         let entry = self.table.remove(hash, key)?;
@@ -258,26 +254,24 @@ impl Database {
         Some(entry)
     }
 
-    /// When a key of `key`'s slot was last deleted; 0 = never. It travels with a loan, there and
-    /// back, so that [`Database::version_of`] an absent key is the same on whichever shard it is
-    /// asked.
+    /// The version of the last deletion in the slot of `key`; 0 = never. Loans carry it in both directions, so that
+    /// [`Database::version_of`] an absent key is the same on every shard.
     pub fn removed_version(&self, key: &[u8]) -> u64 {
         self.tombstones.of(slot_of(key))
     }
 
-    /// Takes over what another shard says of [`Database::removed_version`]. O(1).
+    /// Merges another shard's [`Database::removed_version`]. O(1).
     pub fn merge_removed_version(&mut self, key: &[u8], version: u64) {
         self.tombstones.merge(slot_of(key), version);
     }
 
-    /// Puts an entry (back) as it is, version included: loans coming home or coming in, and
-    /// recovery. Its key is not in the table.
+    /// Inserts an entry with its existing version, for loans and recovery. The key must be absent.
     pub fn put_entry(&mut self, entry: Entry) {
         let hash = self.table.hash(entry.view().key());
         self.insert(hash, entry);
     }
 
-    /// Takes an entry out to lend it: no change in the sense of versions.
+    /// Takes an entry out for a loan, without changing any version.
     pub fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
         self.unlink(key)
     }
@@ -296,19 +290,19 @@ impl Database {
         }
     }
 
-    /// The database came in the place of another: for WATCH each of its keys is another now.
+    /// Records a `SWAPDB`, after which `WATCH` sees every key as changed.
     pub(super) fn mark_swapped(&mut self, version: u64) {
         self.tombstones.merge_cleared(version);
         self.dirty_keys.invalidate();
     }
 
-    /// What WATCH compares: changes whenever the key is changed, created or deleted, or falls due. It
-    /// is the same before and after a key that fell due is removed.
+    /// The version that `WATCH` compares. It changes when the key is written, created, deleted or expires, but not when
+    /// an expired key is removed.
     pub fn version_of(&self, key: &[u8], now_ms: u64) -> u64 {
         let hash = self.table.hash(key);
         let removed = self.tombstones.of(slot_of(key));
         match self.table.get(hash, key) {
-            // Older than the last clearing is only what came with `SWAPDB`.
+            // An entry can predate `cleared_version` only after `SWAPDB`.
             Some(entry) if !entry.is_expired(now_ms) => {
                 entry.version().max(self.tombstones.cleared_version())
             }
@@ -325,9 +319,9 @@ impl Database {
         }
     }
 
-    /// Keys that are past their expiry at `now_ms`, as far as `budget` looks bring them: 0 are left
-    /// where there may be more. One that is still there a while later comes again: its removal may
-    /// have been refused.
+    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each item visited costs one unit of
+    /// `budget`; if it reaches 0, more may be due. A key that is not removed is returned again later, since its removal
+    /// may be rejected.
     pub fn take_due(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
         let mut keys = Vec::new();
         while let Some(due) = self.expiry.pop_due(now_ms, budget) {
@@ -339,7 +333,7 @@ impl Database {
             let fields = fields.flat_map(|hash| hash.due(now_ms)).take(*budget);
             let fields = fields.count();
             if fields == 0 && !entry.is_expired(now_ms) {
-                // The field that was to expire first is gone, or stays longer.
+                // The earliest field was deleted, or its expiry was extended.
                 self.schedule_field_expiry(&key.as_bytes(), false);
                 continue;
             }
@@ -351,8 +345,8 @@ impl Database {
         keys
     }
 
-    /// Notes when the next field of a hash expires. `only_if_earlier`: where it is earlier than the one that was noted.
-    /// O(1).
+    /// Schedules the next field expiry of a hash. With `only_if_earlier`, does so only if it precedes the one already
+    /// scheduled. O(1).
     pub(super) fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         let hash = self.table.hash(key);
         let entry = self.table.slot(hash, key);
@@ -370,13 +364,13 @@ impl Database {
         self.expiry.sweep(self.volatile, prefetch, is_live);
     }
 
-    /// Accounts for a value that takes so many bytes more.
+    /// Adjusts the memory accounting by `grown` bytes.
     #[inline]
     pub(super) fn add_heap_bytes(&mut self, grown: isize) {
         self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
     }
 
-    /// Accounts for an expiry that was `before` and is `after`.
+    /// Updates the volatile count and the expiry index when an expiry changes.
     pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
         self.volatile = self.volatile + (after != 0) as usize - (before != 0) as usize;
         if after != 0 && after != before {
@@ -385,8 +379,8 @@ impl Database {
         }
     }
 
-    /// Begins a checkpoint with the present state, as database `db`. Ends one under way. Answers whether
-    /// only what changed behind `since_version` will come; all does where that is not known.
+    /// Starts capturing the current state as database `db`, replacing any running capture. Returns whether the capture
+    /// is incremental, which requires tracked changes since `since_version`.
     pub(super) fn start_capture(
         &mut self,
         db: u8,
@@ -394,7 +388,7 @@ impl Database {
         upto_version: u64,
     ) -> bool {
         let changes = std::mem::replace(&mut self.dirty_keys, DirtyKeys::since(upto_version));
-        // Of an empty database, nothing that was in it needs to be named.
+        // Capture an empty database in full, which avoids listing its removed keys.
         let changes = changes.take(since_version).filter(|_| !self.is_empty());
         let is_incremental = changes.is_some();
         let mut capture = Capture::new(db, upto_version, &self.table, &self.tombstones);
@@ -405,7 +399,7 @@ impl Database {
         is_incremental
     }
 
-    /// The next slice of the checkpoint. Answers whether it was the last.
+    /// Writes the next slice of the capture. Returns whether it was the last.
     pub(super) fn capture_slice(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.capture {
             Some(capture) => capture.slice(&self.table, limit, out),
@@ -417,7 +411,7 @@ impl Database {
         self.capture.as_deref()
     }
 
-    /// Forgets the checkpoint.
+    /// Discards the capture.
     pub(super) fn end_capture(&mut self) {
         self.capture = None;
     }
@@ -427,7 +421,7 @@ impl Database {
         &self.tombstones
     }
 
-    /// Takes over tombstones from an image.
+    /// Restores tombstones from an image.
     pub(super) fn restore_tombstones(
         &mut self,
         cleared_version: u64,
@@ -446,18 +440,18 @@ pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
     entry.read::<Hash>().is_some_and(Kind::has_volatile_fields)
 }
 
-/// Asks for the memory of the entries that items speak of.
+/// Prefetches the entries of these expiry items.
 fn prefetch_due(table: &Table, items: &[Due]) {
     items.iter().for_each(|due| table.prefetch_bucket(due.hash));
     items.iter().for_each(|due| table.prefetch_entry(due.hash));
 }
 
-/// Whether an entry still has the expiry that was noted.
+/// Whether the entry still has the item's expiry.
 fn matches_expiry(entry: EntryRef<'_>, due: &Due) -> bool {
     entry.expires_at_ms() == due.at_ms
 }
 
-/// The same, or whether it has a field that was noted.
+/// Whether the item matches the entry's expiry or its scheduled field expiry.
 fn is_live(entry: EntryRef<'_>, due: &Due) -> bool {
     let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
     matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
@@ -471,7 +465,7 @@ mod tests {
     use crate::keyspace::WriteHandle;
     use crate::value::Value;
 
-    /// Whoever watches a key that is due already sees no change where it goes, however it goes.
+    /// A `WATCH` on an expired key sees no change, however the key is removed.
     #[test]
     fn removing_an_expired_key_keeps_its_version() {
         let removals: [fn(&mut Database); 4] = [
@@ -489,7 +483,7 @@ mod tests {
             assert_ne!(live, due);
             remove(&mut database);
             assert_eq!(database.version_of(b"key", 9), due);
-            // It came and went meanwhile.
+            // Recreating and deleting the key does change the version.
             database.set(b"key", value(), 0, 8);
             database.remove(b"key", 9, 9);
             assert_ne!(database.version_of(b"key", 9), due);
@@ -502,7 +496,7 @@ mod tests {
         let due = |database: &mut Database, now_ms| database.take_due(now_ms, &mut 9).len();
         database.set(b"key", Value::String(Text::value(b"value")), 5, 1);
         assert_eq!(due(&mut database, 4), 0);
-        // Buckets have a width.
+        // Allow for the width of an expiry bucket.
         for now_ms in [100, 100 + EXPIRE_RETRY_MS] {
             assert_eq!(due(&mut database, now_ms), 1);
             assert_eq!(due(&mut database, now_ms + EXPIRE_RETRY_MS - 1), 0);
@@ -516,7 +510,6 @@ mod tests {
         entry.clock().map(|clock| clock.idle_s(now_ms))
     }
 
-    /// Entries get a clock when they are touched while one is asked for, and keep the rest as it is.
     #[test]
     fn entries_get_a_clock_only_when_accessed_while_tracking() {
         let mut database = Database::new(0);

@@ -1,8 +1,7 @@
-//! The digest of a keyspace or of a part of it, for `DEBUG DIGEST`, tests, and replicas that compare.
+//! Digests of a keyspace or a slice of it, for `DEBUG DIGEST`, tests and divergence checks.
 //!
-//! It walks the entries while nothing else runs. Where the whole keyspace may not be walked in one
-//! go, it is taken part by part, each at a position of the log of its own: a part is a slice of the
-//! order of scans, which is the same on every node however many shards the keys are spread over.
+//! Computing a digest blocks the shard, so a large keyspace is digested in slices, each at its own log position. A
+//! slice is a range of the scan order, which is the same on every node with any number of shards.
 
 use crate::slot::{SlotRange, slot_of};
 use crate::value::Digest;
@@ -11,10 +10,10 @@ use crate::value::chunk::{self, Record};
 use super::Keyspace;
 use super::entry::EntryRef;
 
-/// Parts into which the order of scans can be cut, as a power of two.
+/// The longest prefix that can identify a slice.
 const PREFIX_BITS_MAX: u8 = 32;
 
-/// A slice of the order of scans: one of 2^`prefix_bits` equal ones.
+/// One of 2^`prefix_bits` equal ranges of the scan order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OrderSlice {
     prefix_bits: u8,
@@ -22,14 +21,13 @@ pub struct OrderSlice {
 }
 
 impl OrderSlice {
-    /// Everything.
+    /// The entire scan order.
     pub const ALL: OrderSlice = OrderSlice {
         prefix_bits: 0,
         number: 0,
     };
 
-    /// The slice that begins at `start`, which is the end of another or 0, one of 2^`prefix_bits` or,
-    /// where none of those begins there, the largest smaller one.
+    /// The largest slice with at least `prefix_bits` that starts at `start`, which is 0 or the end of another slice.
     pub fn starting_at(start: u32, prefix_bits: u8) -> OrderSlice {
         let prefix_bits =
             prefix_bits.max(PREFIX_BITS_MAX.saturating_sub(start.trailing_zeros() as u8));
@@ -41,18 +39,18 @@ impl OrderSlice {
         }
     }
 
-    /// Where the next slice begins; `None` behind the last one.
+    /// The start of the next slice, or `None` after the last.
     pub fn end(self) -> Option<u32> {
         let end = (u64::from(self.number) + 1) << (PREFIX_BITS_MAX - self.prefix_bits);
         u32::try_from(end).ok()
     }
 
-    /// One number that stands for it.
+    /// Encodes the slice as one integer.
     pub fn code(self) -> u64 {
         u64::from(self.prefix_bits) << 32 | u64::from(self.number)
     }
 
-    /// The slice that a number stands for, if it does.
+    /// Decodes [`OrderSlice::code`]. `None` if the code is invalid.
     pub fn of_code(code: u64) -> Option<OrderSlice> {
         let (prefix_bits, number) = (u8::try_from(code >> 32).ok()?, code as u32);
         let is_valid = prefix_bits <= PREFIX_BITS_MAX && u64::from(number) < 1 << prefix_bits;
@@ -62,7 +60,7 @@ impl OrderSlice {
         })
     }
 
-    /// First and last place.
+    /// The first and last position in scan order.
     pub fn bounds(self) -> (u64, u64) {
         let width = u64::MAX
             .checked_shr(u32::from(self.prefix_bits))
@@ -103,9 +101,9 @@ impl Keyspace {
         }
     }
 
-    /// Digest of the entries of a slice in `slots`, for replicas that compare. The digests of all slices of a cut
-    /// add up to that of [`OrderSlice::ALL`] at the same `round`, any number: of a large value it
-    /// says which part counts. O(bytes of the slice + a segment of each table). Changes nothing.
+    /// The digest of a slice's entries in `slots`, for divergence checks. `round` is any number, and selects which part
+    /// of a large value is sampled. For the same `round`, the digests of all slices add up to that of
+    /// [`OrderSlice::ALL`]. Read-only. O(bytes of the slice + a segment of each table).
     pub fn digest_of(&mut self, slice: OrderSlice, slots: SlotRange, round: u64) -> Digest {
         let (mut digest, mut bytes) = (Digest::default(), Vec::new());
         let (first, last) = slice.bounds();
@@ -169,7 +167,7 @@ mod tests {
             for prefix_bits in [0, 1, 5, 11] {
                 let (mut sum, mut start, mut slices) = (Digest::default(), Some(0), 0);
                 while let Some(at) = start {
-                    // Finer here and there, as it is where slices took too long.
+                    // Use some smaller slices, as happens after a slow one.
                     let finer = u8::from(slices % 3 == 1 && prefix_bits > 0);
                     let slice = OrderSlice::starting_at(at, prefix_bits + finer);
                     assert_eq!(OrderSlice::of_code(slice.code()), Some(slice));

@@ -1,46 +1,46 @@
-//! What changed in a database since the last checkpoint began, so that the next need not look at every key.
+//! Tracks the keys changed since the last checkpoint started, so that the next one need not scan every key.
 //!
-//! Keys that went are named. Of those that came or changed there are the hashes, where they are not too
-//! many: then a look at every entry's version tells. Either may name a key in vain: one that came again,
-//! was never in the checkpoint, or changed back. Who is not named has not changed.
+//! Removed keys are stored in full, and added or changed keys as hashes. If there are too many hashes, the checkpoint
+//! checks every entry's version instead. False positives are harmless (a key was recreated, was never checkpointed, or
+//! changed back); there are no false negatives.
 
 use crate::limits::{CHANGED_KEYS_MAX, REMOVED_BYTES_MAX};
 
 use super::table::Hash64;
 
-/// Bytes of removed keys that are kept, and handed out, in one piece.
+/// The size of a block of removed keys.
 const BLOCK_BYTES: usize = 16 * 1024;
 
 /// Bytes of a key's length.
 const LENGTH_BYTES: usize = 4;
 
-/// Stretches of the order of scans, as a power of two. Each is sorted in one go when its turn comes.
+/// Log2 of the number of scan-order ranges. Each range is sorted when the walk reaches it.
 const RANGES_LOG2: u32 = 6;
 
-/// What changed, or that it is not known.
+/// The keys changed since a version, if they are being tracked.
 #[derive(Default)]
 pub(super) struct DirtyKeys {
-    /// All that changed behind this version is here. `None` where something may be missing.
+    /// All changes after this version are tracked. `None` if some may be missing.
     since_version: Option<u64>,
-    /// Each with its length before it.
+    /// Blocks of length-prefixed keys.
     removed: Vec<Vec<u8>>,
     removed_bytes: usize,
-    /// `None` where there were too many.
+    /// `None` after an overflow.
     changed: Option<DirtyHashes>,
 }
 
-/// Hashes of keys, to be taken in the order of scans.
+/// Hashes of changed keys, consumed in scan order.
 #[derive(Default)]
 pub(super) struct DirtyHashes {
-    /// By the top bits of the order. Each is sorted, the last hash first, when its turn comes.
+    /// Indexed by the top bits of the order. Each range is sorted in descending order when it is reached.
     ranges: Vec<Vec<Hash64>>,
     count: usize,
-    /// Stretches whose turn has come.
+    /// The number of ranges reached so far.
     sorted_ranges: usize,
 }
 
 impl DirtyKeys {
-    /// Begins with a checkpoint of everything up to `version`.
+    /// Starts tracking after a checkpoint at `version`.
     pub fn since(version: u64) -> Self {
         DirtyKeys {
             since_version: Some(version),
@@ -49,7 +49,7 @@ impl DirtyKeys {
         }
     }
 
-    /// Notes a key that is about to change and was at this version before. O(1).
+    /// Records that a key, currently at `version`, is about to change. O(1).
     #[inline]
     pub fn record_change(&mut self, hash: Hash64, version: u64) {
         if self.since_version.is_some_and(|since| version <= since) {
@@ -57,7 +57,7 @@ impl DirtyKeys {
         }
     }
 
-    /// Notes a key that came, from elsewhere or anew. O(1).
+    /// Records an inserted key, new or moved from another shard. O(1).
     #[inline]
     pub fn record_insert(&mut self, hash: Hash64, version: u64) {
         if self.since_version.is_some_and(|since| version > since) {
@@ -65,7 +65,7 @@ impl DirtyKeys {
         }
     }
 
-    /// Notes a key that is gone. O(length).
+    /// Records a removed key. O(length).
     #[inline]
     pub fn record_removal(&mut self, key: &[u8]) {
         if self.since_version.is_some() {
@@ -99,19 +99,19 @@ impl DirtyKeys {
         }
     }
 
-    /// Something happened that is not told key by key.
+    /// Stops tracking, so the next checkpoint captures this database in full.
     pub fn invalidate(&mut self) {
         *self = DirtyKeys::default();
     }
 
-    /// What changed since `version`: blocks of removed keys, for [`keys_of`], and the others. `None` where
-    /// it is not known.
+    /// Returns the changes since `version`: blocks of removed keys (see [`keys_of`]) and the changed hashes. `None` if
+    /// they were not tracked.
     pub fn take(self, version: Option<u64>) -> Option<(Vec<Vec<u8>>, Option<DirtyHashes>)> {
         let is_known = version.is_some() && self.since_version == version;
         is_known.then_some((self.removed, self.changed))
     }
 
-    /// Bytes that it takes, about. O(1).
+    /// The approximate memory use. O(1).
     pub fn bytes(&self) -> usize {
         let changed = self.changed.as_ref().map_or(0, |changed| changed.count);
         self.removed_bytes + changed * size_of::<Hash64>()
@@ -128,7 +128,7 @@ impl DirtyHashes {
         self.count += 1;
     }
 
-    /// The next hash, which stays the next.
+    /// Returns the next hash without consuming it.
     pub fn peek(&mut self) -> Option<Hash64> {
         while self.sorted_ranges == 0 || self.ranges[self.sorted_ranges - 1].is_empty() {
             let range = self.ranges.get_mut(self.sorted_ranges)?;
@@ -139,7 +139,7 @@ impl DirtyHashes {
         self.ranges[self.sorted_ranges - 1].last().copied()
     }
 
-    /// Goes on behind the next hash.
+    /// Consumes the hash that `peek` returned.
     pub fn advance(&mut self) {
         if let Some(current) = self.sorted_ranges.checked_sub(1) {
             self.ranges[current].pop();

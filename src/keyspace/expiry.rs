@@ -1,8 +1,8 @@
-//! When keys fall due: their hashes in buckets of time, kept lazily.
+//! The expiry index: key hashes in time buckets, with lazy deletion.
 //!
-//! A key far from its end lies in a wide bucket, up to a quarter of the way ahead of it. When that
-//! bucket's time comes it moves on to a narrower one, until it is due: five moves an hour ahead. No
-//! step looks at more than a chunk, however many keys fall due at one moment.
+//! A distant expiry is in a wide bucket, which is checked up to a quarter of the remaining time early. The item then
+//! moves to a narrower bucket, until it is due: five moves for an expiry an hour away. Each step does bounded work,
+//! however many keys expire at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -11,51 +11,51 @@ use crate::rt::memory::good_size;
 
 use super::table::Hash64;
 
-/// Width of the narrowest buckets in ms: a key is removed that much late at most.
+/// The width of the narrowest buckets, which bounds how late an expired key is found.
 const NARROWEST_MS: u64 = 64;
 
-/// How far ahead the narrowest buckets reach, in ms.
+/// Expiries closer than this use the narrowest buckets.
 const NARROW_MS: u64 = 1024;
 
-/// Items of a chunk: a page of memory, and what one step of a sweep looks at.
+/// Items per chunk: one page of memory, and the work of one sweep step.
 const CHUNK: usize = 256;
 
-/// Items that come between two steps of a sweep: it looks at four for each that comes.
+/// Insertions between sweep steps, so that the sweep checks four items per insertion.
 const SWEEP_EVERY: u32 = CHUNK as u32 / 4;
 
-/// Due times of keys. A key whose time was moved or that was deleted leaves a stale item behind;
-/// whoever takes an item looks at the key. Derived from the table, so no replica depends on it.
+/// An index of expiry times. Deleting a key or changing its expiry leaves a stale item, so callers must check each item
+/// against its key. The index is derived from the table and is not replicated state.
 #[derive(Default)]
 pub struct ExpiryIndex {
-    /// By the time from which they are to be looked at.
+    /// Keyed by the time at which the bucket is checked.
     buckets: BTreeMap<u64, VecDeque<Vec<Due>>>,
     len: usize,
-    /// Bytes that the allocator gave for items.
+    /// The bytes allocated for items.
     bytes: usize,
-    /// When items were last taken.
+    /// The time of the last `pop_due`.
     now_ms: u64,
     sweep: Sweep,
 }
 
-/// That a key with this hash expires at this time, Unix ms.
+/// A key's hash and its expiry in Unix ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Due {
     pub hash: Hash64,
     pub at_ms: u64,
 }
 
-/// Where stale items are looked for next.
+/// The position of the sweep for stale items.
 #[derive(Default)]
 struct Sweep {
     bucket: u64,
-    /// Chunks of that bucket that were not looked at.
+    /// The unswept chunks of that bucket.
     chunks: usize,
-    /// Items that came since the last step.
+    /// Items inserted since the last step.
     inserted: u32,
 }
 
 impl ExpiryIndex {
-    /// Notes when a key falls due. O(log n) of the buckets, of which there are some hundred.
+    /// Adds an expiry. O(log buckets), with a few hundred buckets.
     pub fn push(&mut self, due: Due) {
         let left_ms = due.at_ms.saturating_sub(self.now_ms);
         let check_ms = match left_ms {
@@ -65,7 +65,7 @@ impl ExpiryIndex {
         self.push_at(check_ms, due);
     }
 
-    /// Notes a key to be looked at from `check_ms` on.
+    /// Adds an item to be checked from `check_ms` on.
     pub fn push_at(&mut self, check_ms: u64, due: Due) {
         put(
             self.buckets.entry(check_ms).or_default(),
@@ -81,7 +81,7 @@ impl ExpiryIndex {
         self.bytes
     }
 
-    /// Items drawn at random, `count` of them, if there are any. O(count + buckets).
+    /// Samples `count` random items, or none if the index is empty. O(count + buckets).
     pub fn sample(&self, count: usize, seed: u64) -> Vec<Due> {
         let mut state = seed;
         let mut draw = || {
@@ -111,8 +111,8 @@ impl ExpiryIndex {
         self.len
     }
 
-    /// Takes an item that is due at `now_ms`, unless it takes more than `budget` items to find one:
-    /// 0 are left then. It may be stale.
+    /// Pops an item that is due at `now_ms`, which may be stale. Each item visited costs one unit of `budget`; returns
+    /// `None` once it is 0.
     pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<Due> {
         self.now_ms = now_ms;
         while *budget > 0 {
@@ -139,8 +139,8 @@ impl ExpiryIndex {
         None
     }
 
-    /// Drops stale items of one chunk where there are more of them than the `live` keys account
-    /// for, and it is time for the next step. `prefetch` sees them all before `is_live` is asked.
+    /// Drops one chunk's stale items, if a step is due and the items far outnumber the `live` keys. Calls `prefetch`
+    /// with the chunk before `is_live`.
     pub fn sweep(
         &mut self,
         live: usize,
@@ -169,7 +169,7 @@ impl ExpiryIndex {
         self.bytes -= bytes_of(&chunk);
         prefetch(&chunk);
         chunk.retain(is_live);
-        // A key that was lent and came home stands here twice.
+        // A key that returned from a loan has two items.
         chunk.sort_unstable();
         chunk.dedup();
         self.len -= before - chunk.len();
@@ -182,7 +182,7 @@ impl ExpiryIndex {
     }
 }
 
-/// Adds an item, and to `bytes` what it takes more.
+/// Appends an item and adds any new allocation to `bytes`.
 fn put(chunks: &mut VecDeque<Vec<Due>>, due: Due, bytes: &mut usize) {
     if chunks.back().is_none_or(|chunk| chunk.len() == CHUNK) {
         chunks.push_back(Vec::new());
@@ -208,8 +208,7 @@ mod tests {
         Due { hash, at_ms }
     }
 
-    /// Whatever lies ahead, each key comes once it is due and soon after, and no call looks at more
-    /// than it may.
+    /// Covers near and distant expiries, and bounds the number of items visited.
     #[test]
     fn items_are_popped_soon_after_they_are_due() {
         let mut expiry = ExpiryIndex::default();
@@ -236,8 +235,7 @@ mod tests {
         assert!(visited < 4000 * 7, "{visited}");
     }
 
-    /// A key whose expiry is moved again and again, or that is lent and comes home, takes no more
-    /// room than a few chunks, and no step looks at more than one.
+    /// A key that is repeatedly lent or given a new expiry uses at most a few chunks, and each step checks at most one.
     #[test]
     fn the_sweep_bounds_stale_items() {
         let mut expiry = ExpiryIndex::default();

@@ -1,4 +1,4 @@
-//! A keyspace to chunks, at one position of the log and in slices; and from chunks.
+//! Serializes a keyspace into chunks, in slices and at one log position, and loads it from chunks.
 
 use crate::limits::DATABASES;
 use crate::value::chunk::{self, ChunkReader, EntryImage, Record};
@@ -8,26 +8,26 @@ use super::database::Database;
 use super::entry::{Entry, EntryMeta};
 use super::{Keyspace, PREFETCH_BATCH};
 
-/// What a slice of a capture came to.
+/// The result of writing one slice of a capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slice {
     /// There is more to come.
     More,
     /// The image is complete.
     Last,
-    /// Nothing is being captured here: not begun, or this keyspace stands in for one that is lent.
+    /// No capture is running, or this is the placeholder for a lent keyspace.
     None,
 }
 
 impl Keyspace {
-    /// Begins to capture the present state: every entry there is has a version of at most
-    /// `upto_version`, every later mutation has a higher one. A capture under way is given up.
+    /// Starts capturing the current state, aborting any running capture. All existing entries must have a version of at
+    /// most `upto_version`, and all later mutations a higher one.
     ///
-    /// With `since_version`, a checkpoint is there of everything up to it. Answers in which databases (bit
-    /// n: database n) only what changed since then will come.
+    /// `since_version` is the version of the previous checkpoint, if any. Returns the mask of databases (bit n for
+    /// database n) that are captured incrementally.
     ///
-    /// To be called at the same position of the log on every shard, when no key is lent out nor
-    /// borrowed, as for any mutation of all keys. O(databases).
+    /// Call at the same log position on every shard, with no loan outstanding, as for any mutation of all keys.
+    /// O(databases).
     pub fn start_capture(&mut self, since_version: Option<u64>, upto_version: u64) -> u16 {
         let mut incremental = 0;
         for (db, database) in self.databases.iter_mut().enumerate() {
@@ -60,8 +60,8 @@ impl Keyspace {
         slice
     }
 
-    /// Bytes of old images that wait for the next slice. Who applies mutations holds them back
-    /// while this is above [`crate::limits::CAPTURE_EARLY_BYTES`]. 0 when nothing is captured.
+    /// The size of the old images buffered for the next slice, or 0 without a capture. The shard pauses mutations while
+    /// this exceeds [`crate::limits::CAPTURE_EARLY_BYTES`].
     pub fn capture_early_bytes(&self) -> usize {
         self.databases
             .iter()
@@ -75,11 +75,10 @@ impl Keyspace {
         self.databases.iter_mut().for_each(Database::end_capture);
     }
 
-    /// Adds what a chunk of an image holds to this keyspace, in which none of its keys is yet.
-    /// Answers with the catalog's image, where the chunk has it.
+    /// Loads a chunk, whose keys must all be absent. Returns the catalog image if the chunk has one.
     ///
     /// # Errors
-    /// When the bytes are no chunk; some records before the bad one were added.
+    /// The chunk is malformed. Some earlier records may have been loaded.
     pub fn install_chunk<'c>(&mut self, bytes: &'c [u8]) -> Result<Option<&'c [u8]>, ImageError> {
         let mut reader = ChunkReader::new(bytes)?;
         // Entries whose buckets are being prefetched.
@@ -121,7 +120,7 @@ impl Keyspace {
         self.databases[db].table.reserve(keys);
     }
 
-    /// Gives back what was reserved for keys that did not come.
+    /// Releases unused reserved capacity.
     pub fn shrink_to_fit(&mut self) {
         self.databases
             .iter_mut()

@@ -3,12 +3,11 @@
 use super::Keyspace;
 use super::entry::Entry;
 
-/// A key that was taken out of a keyspace to be put into another, as it is: that it moves is no
-/// change in the sense of versions.
+/// A key moved from one keyspace to another without changing its version.
 pub struct Lent {
     pub db: u8,
     pub key: Vec<u8>,
-    /// Its entry, if the key is there.
+    /// `None` if the key does not exist.
     entry: Option<Entry>,
     /// When a key of its slot was last deleted: what WATCH compares for an absent key.
     removed_version: u64,
@@ -33,7 +32,7 @@ impl Lent {
         database.merge_removed_version(&self.key, self.removed_version);
         match self.entry {
             Some(entry) => database.put_entry(entry),
-            // It may have gone where it was.
+            // The borrower may have deleted the key.
             None => database.dirty_keys.record_removal(&self.key),
         }
     }

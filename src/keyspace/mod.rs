@@ -4,14 +4,12 @@
 //! Invariants
 //! - A key past its expiry is absent for every reader, whether or not it was removed yet; only a
 //!   mutation removes it.
-//! - Each change of a key stamps it with the version of the mutation (its place in the log), the
-//!   same on every replica: that is what WATCH compares, and how a checkpoint knows what changed
-//!   since it began.
-//! - Before a key changes, the checkpoint that is being written has its old image.
-//! - A command changes keys through the gate (`write_handle.rs`) and in no other way; it tells the outlet
-//!   (`change_sink.rs`) what happened.
-//! - Nothing a replica keeps depends on the order of the table; only SCAN, KEYS and RANDOMKEY,
-//!   which are reads, see it.
+//! - Each change stamps the key with the mutation's version (its log position), which is the same on every replica.
+//!   `WATCH` compares versions, and a checkpoint uses them to detect later changes.
+//! - A running checkpoint saves a key's old image before the key changes.
+//! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
+//!   sink (`change_sink.rs`).
+//! - No replicated state depends on table order. Only the reads `SCAN`, `KEYS` and `RANDOMKEY` expose it.
 //!
 //! Not done here: slots, shards and loans (`shard/`), which keys a command touches (`command/`).
 
@@ -69,8 +67,7 @@ impl Keyspace {
         }
     }
 
-    /// Stands in the place of a keyspace that is somewhere else, where nobody looks for a key: it
-    /// has no databases.
+    /// A stand-in without databases for a keyspace that has been moved out. Must not be used for lookups.
     pub const fn placeholder() -> Self {
         Keyspace {
             databases: Vec::new(),
@@ -98,8 +95,7 @@ impl Keyspace {
         databases.for_each(|database| database.record_accesses(recording));
     }
 
-    /// Takes everything out, leaving an empty keyspace with tables of the same order; a capture
-    /// under way goes with it. O(databases).
+    /// Moves all data out, including a running capture, and leaves empty tables with the same seed. O(databases).
     pub fn take(&mut self) -> Keyspace {
         let empty = self.databases.iter().map(Database::empty_like).collect();
         Keyspace {
@@ -107,8 +103,8 @@ impl Keyspace {
         }
     }
 
-    /// The keyspace was loaded from a checkpoint of everything up to `version`: the next one need not say
-    /// again what is in there.
+    /// Records that the keyspace was loaded from a checkpoint at `version`, so that the next checkpoint can be
+    /// incremental.
     pub fn mark_loaded(&mut self, version: u64) {
         for database in &mut self.databases {
             database.dirty_keys = DirtyKeys::since(version);

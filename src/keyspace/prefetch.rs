@@ -1,20 +1,18 @@
-//! Having memory on its way before it is needed.
+//! Software prefetching for key lookups.
 //!
-//! A look-up in a large table costs two cache misses one behind the other, which is most of what a small
-//! command costs. Where several commands are at hand at once (a pipeline, an entry of the log), the
-//! buckets of all are asked for before the first one runs, then their entries: the misses overlap.
+//! A lookup in a large table costs two dependent cache misses, which dominate a small command. For a batch of commands
+//! (a pipeline or a log entry), all buckets are prefetched first and then all entries, so that the misses overlap.
 
 use super::Keyspace;
 use super::database::Database;
 use super::table::Hash64;
 
-/// Commands that are looked ahead at a time: enough to overlap misses, few enough for the lines
-/// to be in the first-level cache when their turn comes.
+/// Commands per prefetch batch: enough to overlap misses, and few enough for the lines to stay in the L1 cache until
+/// used.
 pub const PREFETCH_BATCH: usize = 16;
 
 impl Database {
-    /// Asks for where the entry of `key` is listed, and answers its hash for
-    /// [`Database::prefetch_entry`]. O(1).
+    /// Prefetches the bucket of `key`, and returns its hash for [`Database::prefetch_entry`]. O(1).
     #[inline]
     pub fn prefetch_bucket(&self, key: &[u8]) -> Hash64 {
         let hash = self.table().hash(key);
@@ -22,7 +20,7 @@ impl Database {
         hash
     }
 
-    /// Asks for the entry itself. O(1).
+    /// Prefetches the entry itself. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
         self.table().prefetch_entry(hash);

@@ -16,13 +16,13 @@ pub struct Propagated {
     has_overflowed: bool,
 }
 
-/// One of them.
+/// The metadata of one buffered command.
 #[derive(Debug, Clone, Copy)]
 struct CommandMeta {
-    /// The place in the log of the mutation that it belongs to.
+    /// The version of the mutation that produced the command.
     version: Version,
     db: u8,
-    /// Where its bytes end.
+    /// The command's end offset in `bytes`.
     end: usize,
 }
 

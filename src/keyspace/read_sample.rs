@@ -1,20 +1,20 @@
-//! Keys that clients read on this node, for a leader that chooses which keys are to make room.
+//! Samples the keys read on this node, so that the leader's eviction policy can account for them.
 //!
-//! Of all reads between two reports an even sample is kept, so that a busy key is likely to be among them.
+//! The sample is uniform over all reads between two reports, so it is likely to include hot keys.
 
 use crate::limits::READS_REPORTED;
 
-/// An even sample of what was read (Vitter's algorithm R).
+/// A reservoir sample of reads (Vitter's algorithm R).
 #[derive(Debug, Default)]
 pub struct ReadSample {
-    /// Somebody is to hear of them.
+    /// Whether reads should be recorded.
     pub is_enabled: bool,
     seen: u64,
     keys: Vec<(u8, Box<[u8]>)>,
 }
 
 impl ReadSample {
-    /// Notes that a key of database `db` was read; `seed` is random. O(1).
+    /// Records that a key of database `db` was read; `seed` is random. O(1).
     pub fn record(&mut self, db: u8, key: &[u8], seed: u64) {
         self.seen += 1;
         if self.keys.len() < READS_REPORTED {
@@ -26,7 +26,7 @@ impl ReadSample {
         }
     }
 
-    /// Takes what is kept, and begins anew.
+    /// Takes the sample and starts a new one.
     pub fn take(&mut self) -> Vec<(u8, Box<[u8]>)> {
         self.seen = 0;
         std::mem::take(&mut self.keys)

@@ -1,15 +1,15 @@
-//! Values that are written down and read back where they lie, for `DEBUG RELOAD`.
+//! Serializes and deserializes every value in place, for `DEBUG RELOAD`.
 
 use crate::value::{ImageReader, Text, Value};
 
 use super::{Database, Keyspace};
 
 impl Keyspace {
-    /// Reads every value anew from its image, which is that of a checkpoint. Nobody should see a difference.
-    /// O(bytes of the keyspace).
+    /// Round-trips every value through its checkpoint image, which should have no visible effect. O(bytes of the
+    /// keyspace).
     ///
     /// # Errors
-    /// A key whose image cannot be read. It stays as it is, and so do those behind it.
+    /// Names the first key whose image cannot be read. It and the remaining keys are unchanged.
     pub fn reload(&mut self) -> Result<(), String> {
         self.databases.iter_mut().try_for_each(Database::reload)
     }

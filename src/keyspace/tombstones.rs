@@ -1,8 +1,8 @@
-//! When keys were last deleted, by slot, so that WATCH on an absent key notices that it came and
-//! went.
+//! The version of the last deletion in each slot, so that `WATCH` detects that an absent key was created and deleted
+//! again.
 //!
-//! The slot is what all replicas agree on whatever their number of shards and the seed of their
-//! tables. Keys of one slot may abort each other's transactions; they do so on every replica.
+//! Slots are the same on all replicas, regardless of shard count and table seed. Keys in one slot may abort each
+//! other's transactions, but they do so on every replica.
 
 use std::sync::Arc;
 
@@ -11,16 +11,15 @@ use crate::slot::SLOTS;
 const BLOCK_SLOTS: usize = 256;
 const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
 
-/// Stands in a version for a key that was written last at that version and then fell due.
+/// Flag in a version: the key was last written at that version and has since expired.
 const EXPIRED_BIT: u64 = 1 << 63;
 
-/// What stands for the absence of a key that was written last at `version` and fell due since. It
-/// follows from the entry, and not from when somebody removed it.
+/// The version of an expired key that was last written at `version`. It does not depend on when the key is removed.
 pub(super) fn expired_version(version: u64) -> u64 {
     version | EXPIRED_BIT
 }
 
-/// The later of two deletions. A key falls due after it was written and before anything else is.
+/// The later of two deletions. An expiry sorts directly after the key's last write.
 pub(super) fn later(a: u64, b: u64) -> u64 {
     if a.rotate_left(1) < b.rotate_left(1) {
         b
@@ -35,15 +34,14 @@ pub(super) type Block = Arc<[u64; BLOCK_SLOTS]>;
 /// A version for each slot in which a key was deleted.
 #[derive(Default)]
 pub(super) struct Tombstones {
-    /// Version of the last clearing of the whole database, or of its last exchange for another; no
-    /// slot counts as older.
+    /// The version of the last flush or swap of the database, a lower bound for every slot.
     cleared_version: u64,
-    /// Made when first written to. Shared with the checkpoint that is being written.
+    /// Allocated lazily, and shared copy-on-write with a running capture.
     blocks: Vec<Option<Block>>,
 }
 
 impl Tombstones {
-    /// Notes that a key of `slot` was deleted. O(1).
+    /// Records that a key of `slot` was deleted. O(1).
     pub fn record(&mut self, slot: u16, version: u64) {
         if self.blocks.is_empty() {
             self.blocks = vec![None; BLOCKS];
@@ -53,7 +51,7 @@ impl Tombstones {
         Arc::make_mut(block)[slot as usize % BLOCK_SLOTS] = version;
     }
 
-    /// Notes a deletion that may be older than what is known.
+    /// Records a deletion unless a later one is known.
     pub fn merge(&mut self, slot: u16, version: u64) {
         let known = self.of(slot);
         if later(known, version) != known {
@@ -70,13 +68,13 @@ impl Tombstones {
         later(version, self.cleared_version)
     }
 
-    /// Notes that all keys were deleted. O(1).
+    /// Records that all keys were deleted. O(1).
     pub fn clear(&mut self, version: u64) {
         self.cleared_version = version;
         self.blocks.clear();
     }
 
-    /// Notes a clearing that may be older than deletions that are known.
+    /// Records a flush without discarding the per-slot versions, which may be later.
     pub fn merge_cleared(&mut self, version: u64) {
         self.cleared_version = self.cleared_version.max(version);
     }
@@ -85,7 +83,7 @@ impl Tombstones {
         self.cleared_version
     }
 
-    /// Every block there is with its first slot. Sharing one is O(1): a later deletion copies it.
+    /// The allocated blocks, each with its first slot. Cloning one is O(1); a later deletion copies it.
     pub fn blocks(&self) -> impl Iterator<Item = (u16, &Block)> {
         (0u16..)
             .step_by(BLOCK_SLOTS)

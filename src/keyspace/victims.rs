@@ -1,7 +1,6 @@
-//! Which keys are to make room: as in Redis, the best of a few drawn at random, and of those that were
-//! drawn before and are still there.
+//! Selects keys for eviction. As in Redis, it takes the best of a random sample and a pool of earlier candidates.
 //!
-//! Nothing is removed here. What was chosen is not chosen again while its removal may be on its way.
+//! Nothing is removed here. A key is not selected again while its removal may be in flight.
 
 use std::collections::HashMap;
 
@@ -10,35 +9,35 @@ use crate::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
 
 use super::{Clock, Database, EntryRef, Hash64, Keyspace};
 
-/// Keys that were drawn and not chosen, at most; as in Redis.
+/// The size of the candidate pool, as in Redis.
 const POOL_KEYS: usize = 16;
 
-/// A key that is to make room.
+/// A key selected for eviction.
 #[derive(Debug, Clone)]
 pub struct Victim {
-    /// The higher, the sooner it goes.
+    /// Higher scores are evicted first.
     pub score: u64,
     pub db: u8,
-    /// What goes free with it, in bytes.
+    /// The memory that evicting the key frees.
     pub bytes: u64,
     pub version: u64,
     pub key: Box<[u8]>,
 }
 
-/// What a search has found.
+/// The result of one search.
 #[derive(Debug, Default)]
 pub struct Victims {
     pub found: Vec<Victim>,
-    /// There is no key that may go.
+    /// No key is eligible for eviction.
     pub none_left: bool,
 }
 
-/// What one search leaves to the next.
+/// The state carried between searches.
 #[derive(Debug, Default)]
 pub struct EvictionPool {
-    /// The most urgent one last.
+    /// Sorted by ascending score.
     candidates: Vec<Candidate>,
-    /// Keys whose removal may be on its way.
+    /// Keys whose removal may be in flight.
     chosen: HashMap<(u8, Hash64), Chosen>,
 }
 
@@ -67,7 +66,7 @@ impl EvictionPool {
         if self.candidates.len() < POOL_KEYS {
             self.candidates.insert(index, candidate);
         } else if index > 0 {
-            // The least urgent one goes.
+            // Drop the lowest-scoring candidate.
             self.candidates.rotate_left(1);
             self.candidates.pop();
             self.candidates.insert(index - 1, candidate);
@@ -76,8 +75,8 @@ impl EvictionPool {
 }
 
 impl Keyspace {
-    /// Looks for keys that free `bytes` bytes, as far as [`EVICTION_SCAN_KEYS`] looks bring it. `next_seed`
-    /// gives random numbers. O(looks).
+    /// Selects keys that free `bytes` bytes, sampling about [`EVICTION_SCAN_KEYS`] keys at most. `next_seed` supplies random
+    /// numbers.
     pub fn find_victims(
         &self,
         pool: &mut EvictionPool,
@@ -105,7 +104,7 @@ impl Keyspace {
         let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
         while freed < bytes && budget > 0 && all > 0 {
             budget = budget.saturating_sub(samples);
-            // As many keys of a database go as it has.
+            // Pick a database with probability proportional to its key count.
             let (index, seed) = (next_seed() as usize % all, next_seed());
             let mut before = 0;
             let db = self.databases().position(|db| {
@@ -157,7 +156,7 @@ impl Keyspace {
     }
 }
 
-/// How soon an entry is to go. Of one that has no clock nobody knows that it was touched since a policy asks.
+/// An entry's eviction score. An entry without a clock has not been accessed under this policy, so it scores highest.
 fn eviction_score(
     entry: EntryRef<'_>,
     first: EvictionOrder,

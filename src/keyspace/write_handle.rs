@@ -1,8 +1,8 @@
 //! The write handle: the only way to change a database's keys.
 //!
-//! Every change stamps the key with the version, passes its old image to a running checkpoint, updates
-//! the expiry and byte counts, and records an event in the change sink. This module and the three
-//! steps below it (`Database::prepare_write`, `insert`, `unlink`) do that for all commands.
+//! Every change stamps the key with the version, passes its old image to a running checkpoint, updates the expiry and
+//! byte counts, and records an event in the change sink. This module does that for all commands, together with
+//! `Database::prepare_write`, `insert` and `unlink`.
 
 use std::ops::{Deref, DerefMut};
 
@@ -26,12 +26,12 @@ pub struct WriteHandle<'g> {
     db: u8,
     /// The time of the mutation.
     now_ms: u64,
-    /// The mutation's place in the log.
+    /// The mutation's log position.
     version: u64,
     is_legacy: bool,
 }
 
-/// A key that is there, for looking at and changing.
+/// An existing key, for reading or changing.
 pub struct EntryMut<'g> {
     entry: Slot<'g>,
     hash: Hash64,
@@ -46,7 +46,7 @@ pub struct EntryMut<'g> {
     db: u8,
 }
 
-/// A structure being changed. What it takes more or less is accounted for when this is dropped.
+/// A mutably borrowed structure. Updates the memory accounting on drop.
 pub struct ValueMut<'g, K: Kind> {
     value: &'g mut K,
     bytes_before: usize,
@@ -63,7 +63,7 @@ pub struct StringMut<'g> {
 }
 
 impl<'g> WriteHandle<'g> {
-    /// The gate to `database`, whose number is `db`, for a mutation of this time and version.
+    /// A handle to `database`, number `db`, for a mutation with this time and version.
     #[inline]
     pub fn new(
         database: &'g mut Database,
@@ -119,8 +119,7 @@ impl<'g> WriteHandle<'g> {
         })
     }
 
-    /// The entry of `key`, which is set to `create`'s value where the key is absent. The second part of the
-    /// answer is whether it was. O(1).
+    /// Returns the entry of `key`, created with `create` if absent, and whether it was created. O(1).
     #[inline]
     fn entry_or(
         mut self,
@@ -141,8 +140,7 @@ impl<'g> WriteHandle<'g> {
         Some((self.entry_at(hash, position)?, true))
     }
 
-    /// The structure behind `key`, made with `create` where the key is absent; `None` when the key
-    /// holds another kind. O(1).
+    /// Returns the structure at `key`, created with `create` if absent. `None` if the key has another type. O(1).
     pub fn change_or_create<K: Structure>(
         self,
         key: &[u8],
@@ -154,8 +152,7 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    /// The string behind `key`, an empty one where the key is absent; `None` when the key holds another
-    /// kind. O(1).
+    /// Returns the string at `key`, created empty if absent. `None` if the key has another type. O(1).
     pub fn change_or_create_string(self, key: &[u8]) -> Option<StringMut<'g>> {
         match self.entry_or(key, || Value::String(Text::key(b"")))? {
             (entry, false) => entry.change_string(),
@@ -163,7 +160,7 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    /// Sets `key` to `value` whatever was there; `expires_at_ms` 0 = never. O(1).
+    /// Sets `key` to `value`, replacing any old value. An `expires_at_ms` of 0 means no expiry. O(1).
     pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
         let hash = self.database.table.hash(key);
         let (version, now_ms) = (self.version, self.now_ms);
@@ -189,8 +186,8 @@ impl<'g> WriteHandle<'g> {
         }
     }
 
-    /// Sets `key` to a string without expiry: what plain SET does, with one look-up and no
-    /// allocation where the old value had about the same length.
+    /// Sets `key` to a string without expiry, as plain `SET` does. Takes one lookup, and no allocation if the old value
+    /// had a similar length.
     #[inline]
     pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
         let hash = self.database.table.hash(key);
@@ -223,8 +220,8 @@ impl<'g> WriteHandle<'g> {
         self.database.insert(hash, entry);
     }
 
-    /// Sets the expiry of a key that is there; 0 takes it away, which changes nothing where there is
-    /// none. Answers whether the key is there.
+    /// Sets the expiry of an existing key. 0 removes it, which is a no-op if there is none. Returns whether the key
+    /// exists.
     pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) -> bool {
         let hash = self.database.table.hash(key);
         let Some(entry) = self.database.table.get(hash, key) else {
@@ -250,25 +247,25 @@ impl<'g> WriteHandle<'g> {
         true
     }
 
-    /// Tells what else happened to a key that this mutation has changed, by its name in Redis.
+    /// Records a secondary event, by its Redis name, for a key that this mutation changed.
     #[inline]
     pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
         self.sink.record(Event::Secondary(name), self.db, key);
     }
 
-    /// Some fields of a hash expire from now on, or at another time. To be called behind each change that may
-    /// have made that earlier. `only_if_earlier`: not where it was only made later. O(1).
+    /// Schedules a hash's next field expiry. Call after each change that may have made it earlier. With
+    /// `only_if_earlier`, a later expiry is not rescheduled. O(1).
     pub fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
         self.database.schedule_field_expiry(key, only_if_earlier);
     }
 
-    /// Takes a key out. Answers with its entry, unless it was past its expiry: that such a key goes
-    /// is no change, because it was absent. O(1).
+    /// Removes a key and returns its entry, unless it had expired. Removing an expired key is not a change, since it
+    /// was already absent. O(1).
     pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
         self.remove_as(key, Event::Removed)
     }
 
-    /// As [`WriteHandle::remove`]; it is told as `event`.
+    /// Like [`WriteHandle::remove`], but records `event`.
     fn remove_as(&mut self, key: &[u8], event: Event) -> Option<Entry> {
         let entry = self.database.unlink(key)?;
         self.database.dirty_keys.record_removal(key);
@@ -286,7 +283,7 @@ impl<'g> WriteHandle<'g> {
         Some(entry)
     }
 
-    /// Takes a key out when it is past its expiry. Answers whether it was. O(1).
+    /// Removes `key` if it has expired, and returns whether it had. O(1).
     pub fn remove_expired(&mut self, key: &[u8]) -> bool {
         let table = &self.database.table;
         let entry = table.get(table.hash(key), key);
@@ -297,8 +294,7 @@ impl<'g> WriteHandle<'g> {
         is_expired
     }
 
-    /// Takes a key out that was chosen to make room, unless it has changed since: its version was
-    /// `version` then. Answers whether it went. O(1).
+    /// Evicts `key` if it still has the `version` at which it was selected. Returns whether it was evicted. O(1).
     pub fn evict(&mut self, key: &[u8], version: u64) -> bool {
         let table = &self.database.table;
         let entry = table.get(table.hash(key), key);
@@ -314,7 +310,7 @@ impl<'g> WriteHandle<'g> {
 }
 
 impl<'g> EntryMut<'g> {
-    /// The structure that is the value, where it is one of this type.
+    /// The value, if it is a `K`.
     #[inline]
     pub fn read<K: Structure>(&self) -> Option<&K> {
         self.entry.view().read()
@@ -329,7 +325,7 @@ impl<'g> EntryMut<'g> {
         ValueMut::new(self)
     }
 
-    /// As [`EntryMut::change`], but the outlet is not told: for a counter that is no part of the data.
+    /// Like [`EntryMut::change`], but records no event. For counters that are not part of the data.
     pub fn change_statistics<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
         self.read::<K>()?;
         self.stamp();
@@ -388,7 +384,7 @@ impl<'g> StringMut<'g> {
         }
     }
 
-    /// Puts another string in its place, which keeps the expiry.
+    /// Replaces the string, keeping the expiry.
     #[inline]
     pub fn assign(&mut self, text: Text) {
         let expires_at_ms = self.entry.view().expires_at_ms();

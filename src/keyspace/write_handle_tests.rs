@@ -5,7 +5,7 @@ use crate::value::Value;
 use super::{ChangeSink, Database, Entry, EntryRef, Keyspace, WriteHandle};
 
 impl Database {
-    /// Does `change` through the gate, as database 0.
+    /// Calls `change` with a write handle, as database 0.
     pub fn with_handle<T>(
         &mut self,
         now_ms: u64,
@@ -16,7 +16,7 @@ impl Database {
         change(WriteHandle::new(self, &mut sink, 0, now_ms, version))
     }
 
-    /// Looks at a key as a write does that may find nothing to change.
+    /// Looks up a key like a write that then changes nothing.
     pub fn lookup_for_write(&mut self, key: &[u8], now_ms: u64, version: u64) {
         self.with_handle(now_ms, version, |handle| {
             handle.entry(key);
@@ -49,7 +49,7 @@ impl Database {
 }
 
 impl Keyspace {
-    /// Checks the sums of bytes against a fresh count.
+    /// Checks the memory accounting against a recount.
     pub fn check_bytes(&self) {
         for database in self.databases() {
             let counted: usize = database.table().iter().map(EntryRef::bytes).sum();

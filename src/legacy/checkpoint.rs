@@ -27,7 +27,7 @@ pub struct Manifest {
     pub digest: [u8; 24],
     /// Whether the checkpoint came from another node.
     pub received: bool,
-    /// Already converted.
+    /// The membership, converted to the current format.
     pub membership: Vec<u8>,
 }
 

@@ -28,7 +28,7 @@ impl<'a> Leaves<'a> {
         Leaves(leaves)
     }
 
-    /// The rank at which the search for the first member without `before` ends.
+    /// The rank at which the legacy binary search finds the first member for which `before` is false.
     pub fn partition_point(&self, before: impl Fn(&[u8]) -> bool) -> usize {
         let at = self.0[1..].partition_point(|leaf| before(leaf[0].1));
         let skipped: usize = self.0[..at].iter().map(Vec::len).sum();

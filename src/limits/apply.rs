@@ -6,10 +6,10 @@ use super::APPLY_READ_BYTES;
 /// keep the shards busy during the next read.
 pub const APPLY_BACKLOG_BYTES_MAX: usize = APPLY_READ_BYTES;
 
-/// What an entry counts in that backlog besides its payload: its delivery, and a queue slot on each shard.
+/// The size charged to the backlog per entry besides its payload: its delivery, and a queue slot on each shard.
 pub const APPLY_ENTRY_OVERHEAD_BYTES: usize = 512;
 
-/// The most that one entry counts, so that a single huge command does not block those of other shards.
+/// The most that one entry is charged, so that a single huge command does not block other shards' commands.
 pub const APPLY_ENTRY_BYTES_MAX: usize = APPLY_BACKLOG_BYTES_MAX / 2;
 
 /// Committed entries that a follower has not applied, at which it ignores the leader's commit index. Each advance

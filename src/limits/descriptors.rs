@@ -19,10 +19,10 @@ const DESCRIPTORS_PER_CORE: usize = 8;
 /// its listener's share while it is queued for the handshake thread or for another core.
 pub const DESCRIPTORS_FOR_PROBES: usize = 4;
 
-/// HTTP connections at a time. Each takes some 10 KB; a browser has six. One more closes the longest idle one.
+/// Concurrent HTTP connections. Each takes about 10 KB; a browser opens six. One more evicts the longest idle one.
 pub const HTTP_CONNECTIONS_MAX: usize = 1024;
 
-/// Connections that one listener accepts in a turn: a reconnecting fleet is served within a few turns.
+/// Connections that one listener accepts per iteration: a reconnecting fleet is served within a few iterations.
 pub const ACCEPTS_MAX: usize = 256;
 
 /// The division of one limit of open files.
@@ -57,8 +57,8 @@ impl DescriptorBudget {
         (self.limit / 8).clamp(1, super::TLS_HANDSHAKES_MAX)
     }
 
-    /// Unauthenticated connections on the peer port, of each of its two classes. A member begins as one, so they
-    /// may use the reserve: a quarter of it together.
+    /// Unauthenticated connections on the peer port, for each of the two classes (known and unknown addresses).
+    /// Members' connections start unauthenticated, so together they may use a quarter of the reserve.
     pub fn unauthenticated_peers(self) -> usize {
         super::PEER_UNAUTHENTICATED_MAX.min(self.reserved() / 8)
     }

@@ -28,8 +28,8 @@ pub const SEGMENT_FREE_DIVISOR: u64 = 8;
 /// The smallest size to which a lack of space reduces a segment.
 pub const SEGMENT_BYTES_MIN: u64 = 256 * 1024;
 
-/// On a tight disk the log grows between checkpoints in steps of the free space divided by this. Smaller steps
-/// would leave more space to the checkpoint, and write more checkpoints.
+/// On a nearly full disk, the log grows between checkpoints by the free space divided by this. Smaller steps would
+/// leave more space for the checkpoint, but write more checkpoints.
 pub const LOG_STEP_FREE_DIVISOR: u64 = 16;
 
 /// The smallest such step.
@@ -40,7 +40,7 @@ pub const CHECKPOINT_RESERVE_BYTES: u64 = 256 * 1024;
 
 const _: () = assert!(2 * CHECKPOINT_RESERVE_BYTES <= super::LOG_RESERVE_BYTES);
 
-/// How long after a checkpoint that did not fit a lack of space triggers the next, in ms. Each attempt fills the disk.
+/// After a checkpoint ran out of space, the delay before low disk space triggers another. Each attempt fills the disk.
 pub const CHECKPOINT_NO_SPACE_RETRY_MS: u64 = 5000;
 
 /// Free space below which the fjall log may be opened without background flushes. It bounds the memtable meanwhile.

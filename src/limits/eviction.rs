@@ -1,22 +1,22 @@
 //! Limits of eviction.
 
-/// Holes of fewer bytes are not looked for.
+/// The amount of fragmented memory below which defragmentation does not run.
 pub const DEFRAG_BYTES_MIN: u64 = 16 << 20;
 
-/// Keys that a shard looks at in one go to find those that may make room: some 0.3 ms.
+/// Keys that a shard samples per search for eviction victims: about 0.3 ms.
 pub const EVICTION_SCAN_KEYS: usize = 2048;
 
-/// Reads of a shard's keys that a follower tells its leader of, ten times a second: the leader's own reads
-/// are a hundred times as many where it matters.
+/// Key reads per shard that a follower reports to the leader for LRU and LFU, ten times a second. Under relevant load,
+/// the leader itself serves a hundred times as many.
 pub const READS_REPORTED: usize = 512;
 
-/// Such reports that wait for the leader's main task.
+/// Read reports queued for the leader's event loop.
 pub const READ_REPORTS_QUEUED_MAX: usize = 64;
 
-/// How long what it found may wait for its entry, in ms: it may be used meanwhile.
+/// How long chosen victims may wait for their log entry. They may be accessed meanwhile.
 pub const VICTIMS_VALID_MS: u64 = 100;
 
-/// When the leader's shards look again, after none has found a key that may go, in ms.
+/// The retry delay after none of the leader's shards found an evictable key.
 pub const EVICTION_RETRY_MS: u64 = 10;
 
 /// After a cluster member's `maxmemory` is raised, how long its writes wait for the other members' limits and the

@@ -5,15 +5,15 @@ use super::BATCH_TIMEOUT_MS;
 /// How often a node refreshes its map of the groups.
 pub const GOSSIP_MS: u64 = 1000;
 
-/// How long it waits for one node's answer before it asks another.
+/// How long a refresh waits for one node's response before it tries another.
 pub const GOSSIP_TIMEOUT_MS: u64 = 500;
 
-/// A group that nobody has heard from for this long counts as down. A follower hears it second-hand, so its map is
-/// up to two intervals old.
+/// A group counts as down after this long without contact. A follower learns of contact indirectly, so its map is up to
+/// two intervals old.
 pub const GROUP_DOWN_AFTER_MS: u64 = 4 * GOSSIP_MS;
 
-/// Calls with forwarded commands that one node has in flight to one group. Below that, a command does not wait for
-/// another connection's; beyond it, load makes calls larger and not more.
+/// Forwarding RPCs that one node has in flight to one group. Below the limit, a command does not wait for another
+/// connection's. At the limit, more load makes the RPCs larger.
 pub const FORWARD_CALLS_MAX: usize = 8;
 
 /// Bytes that a connection may have forwarded before it waits for the replies. The bound is per connection, so a group
@@ -25,28 +25,28 @@ pub const FORWARD_CLIENT_BYTES: usize = 1024 * 1024;
 pub const FORWARD_BACKOFF_MS_MIN: u64 = 2;
 pub const FORWARD_BACKOFF_MS_MAX: u64 = 50;
 
-/// How long a call with forwarded commands may stay unanswered, besides a millisecond for each so many bytes. The
-/// other group gives up first, unless it runs a long script.
+/// The timeout of a forwarding RPC, which grows by 1 ms per `FORWARD_BYTES_PER_MS`. The other group times out first,
+/// unless it runs a long script.
 pub const FORWARD_TIMEOUT_MS: u64 = 6 * BATCH_TIMEOUT_MS;
 pub const FORWARD_BYTES_PER_MS: u64 = 10_000;
 
-/// How long such a call, or a proxied one, may stay unanswered once its leader is deposed. A leader that hands over
-/// answers within that time.
+/// The timeout of a forwarded or proxied request once its leader is deposed. A leader that transfers leadership
+/// responds within this time.
 pub const FORWARD_DEPOSED_MS: u64 = 1000;
 
-/// How long a change of the shared catalog waits for other groups to apply it. A group that is later gets it by itself.
+/// How long a change of the shared catalog waits for other groups to apply it. A slower group catches up later.
 pub const SHARED_CATALOG_WAIT_MS: u64 = 2000;
 
 /// Keys that one step of a walk over the keyspace visits, at most: about a millisecond.
 pub const WALK_KEYS_MAX: u64 = 2000;
 
-/// Keys that one step of the drop after a split visits: about 50 us, which a request may have to wait.
+/// Keys visited per step when dropping the moved slots after a split: about 50 us, which a request may have to wait.
 pub const DROP_STEP_KEYS: usize = 256;
 
-/// The time that the drop takes for a key that it visits, about.
+/// The estimated time per key visited while dropping.
 pub const DROP_KEY_NS: u64 = 200;
 
-/// The drop takes one part in this many of a shard's time. All replicas drop at once, and may share CPUs.
+/// Dropping uses a shard's time divided by this. All replicas drop at once, and may share CPUs.
 pub const DROP_SHARE: u32 = 16;
 
 /// The longest that a shard drops keys without a pause, to catch up with that share.
@@ -62,21 +62,22 @@ pub const SPLIT_WAIT_MS: u64 = 5000;
 /// meanwhile. It outlasts a restart of the new nodes and an election.
 pub const SPLIT_DECISION_MS: u64 = 10_000;
 
-/// How long a node has run before it bootstraps a cluster with others: longer than a silent group's members wait for a
-/// claim, which is a tick and the longest backoff of a connection.
+/// How long a node listens before it bootstraps a cluster, in case an existing cluster claims its address for a group
+/// that is down. A claim takes up to a tick plus the longest reconnect backoff to arrive.
 pub const CLAIM_LISTEN_MS: u64 = 500;
 
-/// How long a claim keeps it from that.
+/// How long a claim prevents the node from bootstrapping.
 pub const CLAIM_VALID_MS: u64 = 3000;
 
-/// How long after its start a node that has bootstrapped a cluster stops at a claim. Later, the remains of an old
-/// cluster must not take down a new one at its addresses.
+/// For how long after startup a claim still stops a node that has bootstrapped a cluster. After that, the remains of an
+/// old cluster must not take down a new one at its addresses.
 pub const RECENT_BOOTSTRAP_MS: u64 = 30_000;
 
 /// A forced recovery raises the epoch to a multiple of this, past those of any splits that its log has lost.
 pub const RECOVERY_EPOCHS: u32 = 100;
 
-/// It adds an offset that depends on the node: one of this many for the group's former members, and of as many for others.
+/// A forced recovery also adds a node-specific offset. There are this many for the group's former members, and as many
+/// for other nodes.
 pub const RECOVERY_OFFSETS: u32 = 32;
 const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCHS);
 
@@ -84,11 +85,11 @@ const _: () = assert!(2 * RECOVERY_OFFSETS < RECOVERY_EPOCHS);
 pub const SURVEY_LISTEN_MS: u64 = GOSSIP_MS + CLAIM_LISTEN_MS;
 pub const SURVEY_MS_MAX: u64 = GROUP_DOWN_AFTER_MS + GOSSIP_MS;
 
-/// For how long a command that a split would change makes `RAFT SPLIT` require `FORCE`.
+/// For how long after a command that is incompatible with partitioning `RAFT SPLIT` requires `FORCE`.
 pub const INCOMPATIBLE_USE_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// Names of such commands that `INFO` shows, of each kind.
 pub const INCOMPATIBLE_NAMES_MAX: usize = 16;
 
-/// The share of `maxmemory` from which the log advises a split: new nodes have to hold all data once.
+/// The usage of `maxmemory` at which a split is recommended in the server log. New nodes must first hold all the data.
 pub const SPLIT_ADVICE_PERCENT: u64 = 70;

@@ -6,22 +6,21 @@ use super::SUBMITTED_BYTES_MAX;
 /// before its publishers wait: as for writes. Scripts and notifications cannot wait: theirs are dropped.
 pub const PUBLISHED_BYTES_MAX: usize = SUBMITTED_BYTES_MAX;
 
-/// Bytes of messages that are queued for a node that does not answer; further ones are dropped. Twice what Redis
-/// queues for a subscriber.
+/// Bytes of messages queued for an unresponsive node; further ones are dropped. Twice Redis' limit for a subscriber.
 pub const PUBLISHED_WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of messages in one call to another node: batches for a leader, and reads, go the same way.
+/// Bytes of messages in one RPC. Forwarded batches and reads share the same lane.
 pub const PUBLISHED_CALL_BYTES_SOFT: usize = 512 * 1024;
 
-/// How long `PUBLISH` and `PUBSUB` wait for another node's count, in ms: about an election. A node that is
-/// silent for longer is not waited for again until it answers.
+/// How long `PUBLISH` and `PUBSUB` wait for another node's count: about an election. After a timeout, that node is not
+/// waited for until it responds again.
 pub const PUBLISH_TIMEOUT_MS: u64 = 300;
 
-/// The same for the counts of a script, which may branch on them.
+/// The timeout for the subscriber counts of a script, which may branch on them.
 pub const SUBSCRIBER_COUNT_TIMEOUT_MS: u64 = 1000;
 
-/// How long a silent node keeps publishers throttled, in ms: longer than a busy node pauses, shorter than
-/// clients' timeouts.
+/// How long an unresponsive node keeps publishers throttled: longer than a busy node's pauses, shorter than client
+/// timeouts.
 pub const PUBLISH_THROTTLE_MS: u64 = 3000;
 
 /// How long messages are retried while no connection to their node can be made, in ms: several of the longest
@@ -37,6 +36,6 @@ const _: () = assert!(PUBLISH_ORDER_MS < PUBLISH_TIMEOUT_MS);
 /// affected.
 pub const GAP_BYTES_MAX: usize = 256 * 1024;
 
-/// How long `SUBSCRIBE` on a node that has just started waits for a leader to say where the replay ends, in ms:
-/// a few elections. Also the clock skew up to which a replay is recognized without that.
+/// How long `SUBSCRIBE` on a newly started node waits for the leader to report where the log replay ends: a few
+/// elections. Also the clock skew that is tolerated when the replay is recognized without a leader.
 pub const SUBSCRIBE_REPLAY_WAIT_MS: u64 = 2000;

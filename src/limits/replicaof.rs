@@ -2,13 +2,13 @@
 
 use super::{ARGS_MAX_VERSION_1, RDB_PART_BYTES, REQUEST_BYTES_MAX};
 
-/// Largest command of a source, as RESP. It is logged inside another request, which needs some room of its own.
+/// Largest command of a source, as RESP. It is logged inside another request, which adds some overhead.
 pub const SOURCE_COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - RDB_PART_BYTES;
 
 /// Commands in one batch at cluster version 1, where each is an argument, as is each reason for a dropped write.
 pub const SOURCE_BATCH_COMMANDS_MAX_VERSION_1: usize = ARGS_MAX_VERSION_1 - 2 * DROP_REASONS_MAX;
 
-/// Reasons for dropped writes that the catalog keeps apart, and characters of each. Both are part of cluster
-/// version 2: every replica has to truncate alike.
+/// Distinct reasons for dropped writes that the catalog stores, and the length of each. Both are part of cluster
+/// version 2: every replica must truncate identically.
 pub const DROP_REASONS_MAX: usize = 16;
 pub const DROP_REASON_CHARS_MAX: usize = 120;

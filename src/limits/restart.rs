@@ -9,8 +9,8 @@ pub const MARKER_QUIET_S_MAX: u32 = 60;
 /// Such clients would otherwise wait behind the fsyncs of expiry, eviction and digests.
 pub const UNSYNCED_GRACE_MS: u64 = 500;
 
-/// For how long a peer counts as withholding its vote after it said so, in ms. It says so again after each round
-/// of questions, which may wait for a connection timeout.
+/// For how long a peer's report that it withholds its vote stays valid. The peer repeats it after each round of
+/// requests, which may take a connection timeout.
 pub const WITHHELD_VOTE_VALID_MS: u64 = 10_000;
 
 /// How long withheld votes must block an election before that is logged, in ms. After most reboots a leader or
@@ -33,5 +33,5 @@ pub const USERS_SAVE_HOLD_MS: u64 = 1000;
 /// Pause before users that could not be saved are written again, in ms.
 pub const USERS_SAVE_RETRY_MS: u64 = 1000;
 
-/// Between two attempts to save the cluster version, while descriptors or disk space are short.
+/// The retry interval for saving the cluster version while descriptors or disk space are short.
 pub const VERSION_SAVE_RETRY_MS: u64 = 1000;

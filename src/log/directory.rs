@@ -1,4 +1,4 @@
-//! A data directory: made, locked against a second process, made durable by name.
+//! Creates, locks and syncs a data directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -10,8 +10,7 @@ use crate::error::{Fatal, advice};
 /// Name of the lock file inside a locked directory. It holds its owner's process id.
 pub const LOCK_FILE: &str = "LOCK";
 
-/// The right to be the only process that uses a directory. Given back when dropped, or by the
-/// kernel when the process ends, however it ends.
+/// An exclusive lock on a directory. Released on drop, or by the kernel when the process exits.
 #[derive(Debug)]
 pub struct DirectoryLock {
     file: File,
@@ -25,10 +24,10 @@ impl Drop for DirectoryLock {
 }
 
 impl DirectoryLock {
-    /// Makes `directory` where it is missing and locks it.
+    /// Creates `directory` if needed, and locks it.
     ///
     /// # Errors
-    /// `Fatal::Setup` where another process holds it (with its id) or where it cannot be written.
+    /// `Fatal::Setup` if another process holds the lock (with its id), or the directory is not writable.
     pub fn acquire(directory: &Path) -> Result<Self, Fatal> {
         create(directory)?;
         let path = directory.join(LOCK_FILE);
@@ -65,7 +64,7 @@ impl DirectoryLock {
     }
 }
 
-/// Makes `directory`, and its parents, where they are missing.
+/// Creates `directory` and any missing parents.
 ///
 /// # Errors
 /// `Fatal::Setup` with the system's reason.
@@ -80,7 +79,7 @@ pub fn create(directory: &Path) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// Makes the names in `directory` (files made, renamed, removed) durable.
+/// Makes file creations, renames and removals in `directory` durable.
 pub fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
@@ -96,7 +95,7 @@ pub(crate) fn unusable(directory: &Path, error: io::Error) -> Fatal {
 /// Replaces the file `name` in `directory` atomically and durably.
 ///
 /// # Errors
-/// As the disk. The file then has the old content or the new.
+/// On an I/O error. The file then has either the old or the new content.
 pub fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let partial = directory.join(format!("{name}.partial"));
     let mut file = File::create(&partial)?;

@@ -1,4 +1,4 @@
-//! The seam through which a test makes the disk fail at a chosen moment.
+//! Disk fault injection for tests, and the poisoned state of a failed log.
 
 use std::io;
 use std::path::Path;
@@ -11,24 +11,23 @@ use super::failure_marker;
 pub enum Access {
     /// A write that the operating system may keep in memory.
     Write,
-    /// A write that is to be on disk before anybody is told; in the segment log a [`Access::Sync`]
-    /// follows.
+    /// A write that must be on disk before it is acknowledged. In the segment log, an [`Access::Sync`] follows.
     WriteDurable,
     /// A sync of what was written before.
     Sync,
-    /// A new segment being made ready.
+    /// The preallocation of a new segment.
     Prepare,
 }
 
 /// Decides whether an access goes through (`Ok`) or fails with the given error instead.
 pub type Faults = Arc<dyn Fn(Access) -> io::Result<()> + Send + Sync>;
 
-/// Asks `faults`, where there are any.
+/// Runs the fault hook, if there is one.
 pub(crate) fn check(faults: &Option<Faults>, access: Access) -> io::Result<()> {
     faults.as_ref().map_or(Ok(()), |decide| decide(access))
 }
 
-/// The reason of a poisoned log: the first failure, given again to every later write.
+/// The first failure of a poisoned log, which every later write returns.
 #[derive(Debug, Clone)]
 pub(crate) struct Poison {
     kind: io::ErrorKind,
@@ -36,7 +35,7 @@ pub(crate) struct Poison {
 }
 
 impl Poison {
-    /// Also leaves a note for the next recovery of the log in `directory`, unless the write was [`Abandoned`].
+    /// Also sets the failure marker in `directory` for the next recovery, unless the write was [`Abandoned`].
     pub(crate) fn new(directory: &Path, action: &str, error: &io::Error) -> Self {
         let text = format!("{action} failed: {error}");
         tracing::error!("log failure, no further writes are acknowledged: {text}");

@@ -1,6 +1,6 @@
-//! The log as its readers see it at once: where it begins and ends, and its recent records.
+//! The in-memory view of a log: its bounds, and a cache of recent records.
 //!
-//! Runs ahead of the disk: an append, truncation or purge shows here from the call on.
+//! Appends, truncations and purges show here immediately, before they reach the disk.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,7 +13,7 @@ const RECORD_OVERHEAD_BYTES: usize = 96;
 pub(crate) struct LogCache {
     purged: Option<Position>,
     last: Option<Position>,
-    /// Index of the first record, where there is one.
+    /// Index of the first record, if there is one.
     start: u64,
     /// The records from some index to the last one, without a gap.
     recent: VecDeque<Record>,
@@ -26,7 +26,7 @@ fn cost(record: &Record) -> usize {
 }
 
 impl LogCache {
-    /// A log whose records, where it has any, begin at index `start` and are all on disk only.
+    /// An empty cache for a log whose first record, if any, has index `start`.
     pub(crate) fn new(
         purged: Option<Position>,
         last: Option<Position>,
@@ -69,18 +69,17 @@ impl LogCache {
         }
     }
 
-    /// Bytes of the records that are here.
+    /// The size of the cached records.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.recent_bytes
     }
 
-    /// Keeps so many from the next [`LogCache::evict`] on.
+    /// Sets the size limit for the next [`LogCache::evict`].
     pub(crate) fn set_limit(&mut self, bytes_max: usize) {
         self.recent_bytes_max = bytes_max;
     }
 
-    /// Removes what lies behind `last`; a `last` beyond the end, or purged, changes nothing more
-    /// than it can.
+    /// Removes the records after `last`, which is clamped to the log's bounds.
     pub(crate) fn truncate_after(&mut self, last: Option<Position>) {
         let last = last.max_by_index(self.purged);
         let Some(end) = self.last else { return };
@@ -99,7 +98,7 @@ impl LogCache {
         self.last = last;
     }
 
-    /// Forgets everything up to and including `through`.
+    /// Removes the records up to and including `through`.
     pub(crate) fn purge(&mut self, through: Position) {
         if self.purged.is_some_and(|old| old.index >= through.index) {
             return;
@@ -110,8 +109,8 @@ impl LogCache {
         self.drop_before(through.index + 1);
     }
 
-    /// Lets go of the oldest records above the bound in bytes, as far as index `written`, up to
-    /// which (inclusive) they can be read from the disk.
+    /// Evicts the oldest records while over the size limit, but only up to `written`, the last index readable from
+    /// disk.
     pub(crate) fn evict(&mut self, written: u64) {
         while self.recent_bytes > self.recent_bytes_max {
             match self.recent.front() {
@@ -148,8 +147,8 @@ impl LogCache {
         }
     }
 
-    /// The records from `start` on that are in memory, ending before `end` and where payloads
-    /// would exceed `bytes_max` (one at least, unless `first` already is).
+    /// Appends the records in `range` to `records`, if its start is cached. Stops before the payloads exceed
+    /// `bytes_max`, unless `records` is still empty.
     pub(crate) fn collect(&self, range: Range<u64>, bytes_max: usize, records: &mut Vec<Record>) {
         let base = self.recent_start();
         if range.start < base {
@@ -168,7 +167,7 @@ impl LogCache {
     }
 }
 
-/// The position that lies further, by index: terms of truncated records do not count.
+/// Picks the later position by index alone, since truncated records may have any term.
 pub(crate) trait MaxByIndex {
     fn max_by_index(self, other: Self) -> Self;
 }

@@ -1,13 +1,12 @@
-//! A few small keys that are on disk before anything is built on them: vote, committed position,
-//! manifest, node id.
+//! The meta store: a few small keys that must be durable before they are used (vote, committed position, manifest, node
+//! id).
 //!
-//! A fjall database of its own, written by a thread of its own (fjall blocks), synced on every
-//! write. All of it is held in memory too, so that reading costs nothing. How many writes it has
-//! taken stands in it and in a `WriteCounter` beside it, `DIRECTORY.count`. On a full disk it draws on a
-//! `Reserve`, and waits for space once that is used up. If a shortage of space or descriptors poisons fjall all the
-//! same, the database is reopened and the write repeated.
+//! It is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads come from
+//! a copy in memory. To detect lost writes, the write count is stored both in the database and in a `WriteCounter`
+//! file, `DIRECTORY.count`. On a full disk the store uses a `Reserve`, and waits for space once that is exhausted. If a
+//! shortage of space or descriptors poisons fjall anyway, the database is reopened and the write repeated.
 //!
-//! Not done here: anything large, and anything frequent.
+//! It is not meant for large values or frequent writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,11 +49,11 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Opens or makes the store in `directory`. Blocks.
+    /// Opens or creates the store in `directory`. Blocks.
     ///
     /// # Errors
-    /// `Fatal::Setup` where the directory cannot be used or another process has it,
-    /// `Fatal::Corrupt` where fjall finds damage, or has lost writes that were on disk.
+    /// `Fatal::Setup` if the directory is unusable or locked. `Fatal::Corrupt` if fjall finds corruption, or has lost
+    /// synced writes.
     pub fn open(directory: &Path) -> Result<Self, Fatal> {
         directory::create(directory)?;
         let failed = |error| database::fatal(directory, error);
@@ -108,12 +107,11 @@ impl Meta {
         self.rows.lock().get(key).cloned()
     }
 
-    /// Writes and syncs; puts take effect in the order they are called, even where the future is
-    /// dropped.
+    /// Writes and syncs. Puts take effect in call order, even if the future is dropped.
     ///
     /// # Errors
-    /// What the disk said; every later write fails too. `WouldBlock`: too many writes wait, this
-    /// one was not taken.
+    /// An I/O error, after which every write fails; or `WouldBlock` if the queue is full and this write was not
+    /// accepted.
     pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
         let (reply, receiver) = oneshot::channel();
         let request = Request {
@@ -141,7 +139,7 @@ impl Drop for Meta {
     fn drop(&mut self) {
         self.requests = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has shown itself as failed answers already.
+            // A panic in the thread has already failed the pending writes.
             let _ = thread.join();
         }
     }
@@ -159,7 +157,7 @@ fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
     Ok((database, keyspace))
 }
 
-/// A row of another length counts as none: it is never written.
+/// Decodes the count row. A wrong length, which is never written, reads as 0.
 fn count_of(row: &[u8]) -> u64 {
     row.try_into().map_or(0, u64::from_le_bytes)
 }
@@ -197,7 +195,7 @@ impl Writer {
         batch.commit().map_err(database::io_error)?;
         (self.database, self.count) = (Some((database, keyspace)), count);
         if let Err(error) = self.write_counter.record(count) {
-            // What it guards is on disk all the same.
+            // Not fatal: the data itself is on disk.
             tracing::warn!("cannot write the meta store's write counter: {error}");
         }
         // Tried again before the next write.
@@ -249,7 +247,7 @@ impl Writer {
 
 fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
     let mut poison: Option<String> = None;
-    // An upgraded directory has none yet. A failure is retried before the next write.
+    // An upgraded directory has no reserve yet. A failure is retried before the next write.
     let _ = writer.reserve.refill();
     while let Ok(first) = inbox.recv() {
         let mut requests = vec![first];
@@ -271,7 +269,7 @@ fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
                     Ok(())
                 }
             };
-            // Whoever stopped waiting needs no answer.
+            // The caller may have dropped its future.
             let _ = request.reply.send(result);
         }
     }
@@ -311,8 +309,7 @@ mod tests {
         drop(meta);
     }
 
-    /// Wherever a bit of the last write flips. fjall itself goes on with the older row where its
-    /// framing is hit.
+    /// Flips a bit in each byte of the last write. If that hits the framing, fjall silently returns the older row.
     #[test]
     fn a_lost_write_fails_the_open() {
         run_test(async {
@@ -339,7 +336,7 @@ mod tests {
                 bytes[at] ^= 1;
                 std::fs::write(&journal, &bytes).expect("a flip");
                 match Meta::open(&directory) {
-                    // It may hit what nobody reads.
+                    // The flip may hit an unused byte.
                     Ok(meta) => assert_eq!(
                         meta.get("vote").as_deref(),
                         Some(&b"newer"[..]),
@@ -350,7 +347,7 @@ mod tests {
                         counted += usize::from(refused.contains("only 1 of 2 writes are present"));
                     }
                 }
-                // fjall cuts what it takes for a torn end.
+                // Restore the journal, which fjall truncates if it looks torn.
                 std::fs::write(&journal, &intact).expect("as it was");
             }
             assert!(counted > 0, "fjall tells every one by itself");

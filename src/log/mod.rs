@@ -1,23 +1,22 @@
 //! The replicated log on disk: opaque records, durable in order.
 //!
-//! Two backends behind one trait: [`segment`] (native segment files, the default) and [`rows`] (one
-//! fjall row per record). What a record's payload means is not known here. Beside the log stands
-//! [`meta`]: a few small keys that are always synced (vote, committed position, manifest, node id).
+//! Two backends implement one trait: [`segment`] (native segment files, the default) and [`rows`] (one fjall row per
+//! record). Payloads are opaque. [`meta`] stores a few small keys that are always synced (vote, committed position,
+//! manifest, node id).
 //!
 //! Invariants:
 //! - `done` callbacks run in append order, on the executor that appended, and outside any borrow,
 //!   so they may call back into the log.
-//! - Nothing is acknowledged after a failed write or sync: the log is poisoned until the process
-//!   starts anew and reads what the disk really holds.
-//! - Recovery gives back a prefix of what was appended. It cuts only what was never promised: a
-//!   torn last write, or, after a machine crash, what was never asked to be on disk. Anything else
-//!   that is missing or damaged makes `open` refuse, with the file, the offset and the record.
+//! - Nothing is acknowledged after a failed write or sync: the log is poisoned until the process restarts and reads
+//!   what the disk really holds.
+//! - Recovery returns a prefix of what was appended. It truncates only what was never promised: a torn last write or,
+//!   after a machine crash, unsynced records. Any other missing or corrupt data makes `open` fail with the file, offset
+//!   and record.
 //! - A lack of disk space or file descriptors is a wait, not a failure, and a purge overtakes the appends that wait.
-//! - One process has the directory ([`directory::DirectoryLock`]).
+//! - Only one process uses the directory ([`directory::DirectoryLock`]).
 //!
-//! Not done here: compaction (a checkpoint above decides what to purge), the bound on what is
-//! queued (the Raft core keeps a few entries in flight, openraft bounds a follower's), and
-//! interpretation of payloads.
+//! The layers above decide what to purge (after a checkpoint) and bound the write queue: the Raft core keeps few
+//! entries in flight, and openraft limits a follower's.
 
 pub mod directory;
 mod failure_marker;
@@ -50,7 +49,7 @@ use futures::future::LocalBoxFuture;
 use crate::error::Fatal;
 use crate::limits;
 
-/// Where a record stands: the log's total order, with the leader that proposed it.
+/// A record's log id: its term, the leader that proposed it, and its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct Position {
     pub term: u64,
@@ -80,59 +79,55 @@ pub struct Space {
     pub is_waiting: bool,
 }
 
-/// Called once, on the executor that appended, when a batch is as durable as it asked for.
+/// Called once, on the executor that appended, when a batch has reached its requested durability.
 pub type Done = Box<dyn FnOnce(io::Result<()>)>;
 
 /// A durable log. Lives on one executor; nothing here is `Send`.
 ///
-/// Once a write or a sync has failed the log is poisoned: every later call that writes fails with
-/// the same reason. A disk that is full is no such failure where that is known before anything was written:
-/// see [`Log::disk_full_reason`].
+/// After a failed write or sync the log is poisoned: every later write fails with the same error. A full disk that is
+/// detected before the write is not a failure; see [`Log::disk_full_reason`].
 pub trait Log {
-    /// Appends consecutive records behind the last one. `done` is called in append order, at once
-    /// where no record asks for a sync, nothing is queued ahead, and the shutdown marker is set. The
-    /// records can be read back as soon as this returns.
+    /// Appends consecutive records after the last one. `done` is called in append order; immediately if no record needs
+    /// a sync, nothing is queued, and the shutdown marker is set. The records are readable as soon as this returns.
     ///
     /// # Panics
-    /// When an index does not follow the one before it: a caller that leaves a hole must not go
-    /// on. An empty log takes any first index.
+    /// If an index does not follow the previous one. An empty log accepts any first index.
     fn append(&self, records: Vec<Record>, done: Done);
 
-    /// Removes every record behind `last` (`None`: all). Durable when the future resolves. Takes
-    /// effect in memory, and keeps its place in the order of appends, from the call on.
+    /// Removes every record after `last` (`None`: all). The call itself updates memory and fixes the order relative to
+    /// appends. The change is durable when the future resolves.
     fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// Forgets every record up to and including `through`, which may lie past the last one. Takes
-    /// effect in memory, and keeps its place in the order of appends, from the call on; durable,
-    /// and the disk space given back, when the future resolves.
+    /// Removes every record up to and including `through`, which may be past the last one. The call itself updates
+    /// memory and fixes the order relative to appends. The change is durable, and the disk space freed, when the future
+    /// resolves.
     fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>>;
 
-    /// The records with indexes in `range`, oldest first, ending early where their payloads would
-    /// exceed `bytes_max` (at least one is returned). Recent ones come from memory. What lies
-    /// outside the log (purged, or past the end) is left out.
+    /// The records with indexes in `range`, oldest first. Stops before the payloads exceed `bytes_max`, but returns at
+    /// least one. Recent records come from memory. Indexes that are purged or past the end are omitted.
     fn read(
         &self,
         range: Range<u64>,
         bytes_max: usize,
     ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>>;
 
-    /// The last record's position, or what was purged up to when none is left.
+    /// The last record's position, or the last purged one if the log is empty.
     fn last(&self) -> Option<Position>;
 
-    /// What was purged up to.
+    /// The last purged position.
     fn purged(&self) -> Option<Position>;
 
     /// Index up to which everything is on disk.
     fn synced(&self) -> u64;
 
-    /// Makes everything appended so far durable (`medium`'s once a second).
+    /// Makes everything appended so far durable. Called once a second for `medium`.
     fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
 
     /// To be called once a second. After a few calls that find every record synced, with no unsynced
     /// append between them, a machine crash no longer counts as a possible loss.
     fn report_synced(&self) {}
 
-    /// What the disk says while appends wait for room on it. They are done once there is some.
+    /// The error message while appends wait for disk space. They complete once there is some.
     fn disk_full_reason(&self) -> Option<String> {
         None
     }
@@ -150,21 +145,20 @@ pub trait Log {
         self.sync()
     }
 
-    /// Whoever opened the log has kept, durably, that acknowledged records may be lost
-    /// ([`Recovery::acknowledged_may_be_lost`]): the next open need not say it again. Durable when
-    /// this returns; blocks.
+    /// Confirms that the caller has durably recorded [`Recovery::acknowledged_may_be_lost`], so that the next open need
+    /// not report it again. Blocks until this is on disk.
     ///
     /// # Errors
-    /// As the disk: the next open will say it again.
+    /// On an I/O error. The next open then reports the loss again.
     fn acknowledge_loss(&self) -> io::Result<()>;
 
-    /// Bytes that the log takes on disk, spare segments left out.
+    /// The log's size on disk, excluding spare segments.
     fn bytes(&self) -> u64;
 
-    /// Bytes of records that are kept in memory.
+    /// The size of the records cached in memory.
     fn recent_bytes(&self) -> usize;
 
-    /// Keeps as many in memory from the next append on, and those besides that are only there.
+    /// Sets the cache limit, from the next append on. Unwritten records stay in memory regardless.
     fn set_cache_limit(&self, bytes_max: usize);
 }
 
@@ -238,17 +232,17 @@ pub enum Backend {
     Fjall,
 }
 
-/// How a log is opened. The defaults are the product's; tests make it small, faulty, or move it
-/// to another boot.
+/// Options for opening a log. The defaults are for production; tests use small sizes, inject faults, or simulate a
+/// reboot.
 #[derive(Clone)]
 pub struct Options {
     /// Bytes of one segment file, a multiple of 4096.
     pub segment_bytes: u64,
     /// Bytes of recent payloads kept in memory.
     pub recent_bytes_max: usize,
-    /// Asked before every access to the disk; an error it gives stands in for the disk's.
+    /// Fault injection: called before every disk access, which fails with any error that it returns.
     pub faults: Option<fault::Faults>,
-    /// Stands in for the kernel's boot id.
+    /// Overrides the kernel's boot id.
     pub boot_id: Option<String>,
 }
 
@@ -263,28 +257,27 @@ impl Default for Options {
     }
 }
 
-/// How far recovery is, for a progress line.
+/// The progress of recovery, for reporting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     pub bytes_done: u64,
     pub bytes_total: u64,
 }
 
-/// What recovery left out at the end of the log.
+/// The tail that recovery removed from the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TruncatedTail {
-    /// The file whose end was cut (segment), or the database's folder (fjall).
+    /// The truncated file (segment), or the database's folder (fjall).
     pub file: PathBuf,
-    /// Byte offset of the cut in that file; 0 where the backend does not know.
+    /// The byte offset of the truncation in that file; 0 if unknown.
     pub offset: u64,
-    /// Bytes known to have been cut, at least; 0 where the backend does not know.
+    /// A lower bound on the bytes removed; 0 if unknown.
     pub bytes: u64,
-    /// Whether this is the unsynced end of a log that a machine crash took, and not only one
-    /// write that never finished.
+    /// True for an unsynced tail lost in a machine crash; false for a single torn write.
     pub machine_crash: bool,
 }
 
-/// What `open` found.
+/// The result of recovery in `open`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Records in the log now.
@@ -293,20 +286,18 @@ pub struct Recovery {
     pub clean: bool,
     /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
     pub boot_changed: bool,
-    /// What was cut, if anything.
     pub truncated: Option<TruncatedTail>,
-    /// Records acknowledged at `low` or `medium` may be gone: the machine went down without a
-    /// clean stop while the log held some. The node must not vote before it has caught up. Every
-    /// open says so until [`Log::acknowledge_loss`].
+    /// Records acknowledged at `low` or `medium` may be lost: the machine went down while the log held some. The node
+    /// must not vote until it has caught up. Every open reports this until [`Log::acknowledge_loss`] is called.
     pub acknowledged_may_be_lost: bool,
 }
 
-/// Opens the log in `directory` (made where it is missing). Must be called inside an executor,
-/// which the log then belongs to. Blocks while it recovers, calling `progress` as it goes.
+/// Opens the log in `directory`, creating it if needed. Must be called on the executor that will own the log. Blocks
+/// during recovery, and reports to `progress`.
 ///
 /// # Errors
-/// `Fatal::Corrupt` names the damaged record; `Fatal::Setup` a directory that another process has
-/// or that cannot be written; `Fatal::Io` what else the system refused.
+/// `Fatal::Corrupt` names the damaged record. `Fatal::Setup` if the directory is locked or not writable. `Fatal::Io`
+/// for other system errors.
 pub fn open(
     directory: &Path,
     backend: Backend,
@@ -336,8 +327,7 @@ pub fn open(
     Ok((log, recovery))
 }
 
-/// Nobody reads the other backend's files: a node that began anew beside them would have lost
-/// everything.
+/// Fails if `directory` holds the other backend's log. Otherwise the node would ignore it and start empty.
 pub(crate) fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
     let (found, name) = match backend {
         Backend::Segment => (rows::exists_in(directory), "fjall"),

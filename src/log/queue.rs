@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::space::Priority;
 use super::{Done, Position, Record};
 
-/// One thing that was asked of the log.
+/// A change to the log.
 #[derive(Clone)]
 pub(super) enum Operation {
     Records(Vec<Record>),
@@ -29,7 +29,7 @@ impl Operation {
     }
 }
 
-/// A queued operation, and who is notified when it is written.
+/// A queued operation and its completion callback.
 pub(super) struct Batch {
     pub(super) operation: Operation,
     pub(super) sync: bool,

@@ -27,7 +27,6 @@ use super::directory;
 
 const FILE: &str = "mark";
 
-/// The mark's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Content {
     boot: String,
@@ -41,9 +40,9 @@ struct Content {
 pub(crate) struct PreviousShutdown {
     pub(crate) boot_changed: bool,
     pub(crate) relaxed: bool,
-    /// The end that a clean stop named.
+    /// The end of the log, if it was closed cleanly.
     pub(crate) clean: Option<u64>,
-    /// An open before found that acknowledged records may be lost, and nobody kept that.
+    /// An earlier open detected a possible loss of acknowledged records, which is not yet persisted elsewhere.
     lost: bool,
 }
 
@@ -88,8 +87,8 @@ impl QuietPeriod {
 }
 
 impl ShutdownMarker {
-    /// Reads the mark, as the last process left it. A missing or unreadable one (a log that never
-    /// got to its first record, or a mark that somebody removed) counts as the worst case.
+    /// Reads the previous process's marker. A missing or unparsable marker (the log is new, or the file was deleted) is
+    /// treated as the worst case.
     pub(crate) fn read(
         directory: &Path,
         boot_id: Option<&str>,
@@ -117,7 +116,7 @@ impl ShutdownMarker {
         };
         let content = Content {
             boot,
-            // `open` is called when all that recovery kept has been synced.
+            // `open` is called only after all recovered records are synced.
             relaxed: false,
             clean: 0,
             lost: false,
@@ -131,15 +130,14 @@ impl ShutdownMarker {
         Ok((marker, previous))
     }
 
-    /// Writes "open, during this boot": once recovery is through, all that it kept is synced, and
-    /// before the first write. From then on nothing else tells that acknowledged records may be
-    /// `lost`, so that is written with it, until [`ShutdownMarker::loss_persisted`].
+    /// Marks the log as open in this boot. Call after the recovered records are synced and before the first write. This
+    /// erases the evidence of a crash, so `lost` is stored until [`ShutdownMarker::loss_persisted`].
     pub(crate) fn open(&mut self, lost: bool) -> io::Result<()> {
         self.content.lost = lost;
         self.store()
     }
 
-    /// Somebody else has kept that acknowledged records may be lost.
+    /// Clears `lost` once the caller has persisted the possible loss elsewhere.
     pub(crate) fn loss_persisted(&mut self) -> io::Result<()> {
         if !self.content.lost {
             return Ok(());
@@ -157,7 +155,7 @@ impl ShutdownMarker {
         self.content.relaxed
     }
 
-    /// Sets `relaxed` unless it is set. The log writes nothing until that has resolved.
+    /// Sets `relaxed` if necessary. The log must not write until the returned future resolves.
     pub(crate) fn relax(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
         self.quiet.restart();
         let write = (!self.content.relaxed).then(|| self.digit_writer(true))?;
@@ -168,7 +166,7 @@ impl ShutdownMarker {
     pub(crate) fn report_synced(&mut self) {
         if self.quiet.tick() && self.content.relaxed {
             let (write, path) = (self.digit_writer(false), self.directory.join(FILE));
-            // A descriptor of its own, so that this sync cannot consume the error of a later `relax`.
+            // Use a separate descriptor, so that this sync cannot consume the error of a later `relax`.
             rt::file::in_background(move || {
                 drop(write().and_then(|_| File::open(path)?.sync_data()))
             });
@@ -185,7 +183,7 @@ impl ShutdownMarker {
         }
     }
 
-    /// Writes "closed cleanly at `end`", which is above zero.
+    /// Records a clean shutdown at `end`, which is nonzero.
     pub(crate) fn close(&mut self, end: u64) -> io::Result<()> {
         self.content.clean = end.max(1);
         self.store()
@@ -228,9 +226,8 @@ impl PreviousShutdown {
         lost: false,
     };
 
-    /// Whether records that were acknowledged before they were on disk may be gone: the machine
-    /// went down, at the last stop or before one of which nobody kept it. A log that `is_new` has
-    /// none.
+    /// Whether records acknowledged before fsync may be lost: the machine crashed during the last run, or during an
+    /// earlier one whose loss was never persisted. Always false for a new log.
     pub(crate) fn acknowledged_may_be_lost(&self, is_new: bool) -> bool {
         let crashed = self.boot_changed && self.relaxed && self.clean.is_none();
         !is_new && (crashed || self.lost)
@@ -255,8 +252,7 @@ fn parse(text: &str) -> Option<Content> {
     })
 }
 
-/// The kernel's id of this boot. Where it cannot be read every start counts as a new boot, which
-/// is the careful answer.
+/// The kernel's boot id. If it is unreadable, every start conservatively counts as a new boot.
 fn kernel_boot_id() -> String {
     match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
         Ok(id) => id.trim().to_owned(),

@@ -16,16 +16,15 @@ type Rows = BTreeMap<String, Vec<u8>>;
 #[derive(Default)]
 pub struct MetaDisk {
     rows: RefCell<Rows>,
-    /// What a crash leaves.
+    /// The rows that survive a crash.
     durable_rows: RefCell<Rows>,
-    /// Defect on purpose: a vote counts as synced when the operating system has it. The first one
-    /// is synced, and each other one once the next is written: a crash leaves an older vote, where
-    /// none at all would be refused at the start.
+    /// Planted bug: votes are acknowledged without fsync. The first vote is synced, and each later one only when the
+    /// next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
     pub is_unsynced: Cell<bool>,
 }
 
 impl MetaDisk {
-    /// The machine went down.
+    /// Simulates a machine crash.
     pub fn crash(&self) {
         if self.is_unsynced.get() {
             *self.rows.borrow_mut() = self.durable_rows.borrow().clone();
@@ -37,7 +36,7 @@ impl MetaDisk {
         self.durable_rows.borrow().get(key).cloned()
     }
 
-    /// Nothing is left.
+    /// Erases the disk.
     pub fn wipe(&self) {
         self.rows.take();
         self.durable_rows.take();
@@ -53,11 +52,11 @@ impl MetaDisk {
     }
 }
 
-/// As the meta store on a disk.
+/// The simulated counterpart of the on-disk meta store.
 pub struct Meta(Rc<MetaDisk>);
 
 impl Meta {
-    /// For who has no simulation: an empty one.
+    /// Returns an empty store, for callers outside a simulation.
     ///
     /// # Errors
     /// None.
@@ -75,7 +74,7 @@ impl Meta {
         self.0.rows.borrow().get(key).cloned()
     }
 
-    /// Writes and syncs. A crash may come before it is there, or before anybody hears that it is.
+    /// Writes and syncs. A crash can occur before the write, or between the write and its acknowledgement.
     ///
     /// # Errors
     /// None.

@@ -25,7 +25,7 @@ pub(super) enum Shortage {
     System(io::Error),
 }
 
-/// What a write may take from the disk. Ordered by privilege.
+/// Determines how much reserved disk space a write may use. Ordered by privilege.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
     /// Records with a payload.
@@ -54,12 +54,12 @@ impl Priority {
     }
 }
 
-/// A log's allowance, and what its writer waits for.
+/// Tracks a log's growth allowance and the shortage that blocks its writer.
 pub(super) struct Throttle {
     directory: PathBuf,
     /// See [`Log::limit_growth`](super::Log::limit_growth).
     allowance_bytes: u64,
-    /// Since when writes wait for space.
+    /// When writes started waiting for space.
     waiting_since: Option<Instant>,
     disk_full_reason: Option<String>,
     lacks_descriptors: bool,
@@ -107,7 +107,7 @@ impl Throttle {
         self.allowance_bytes = self.allowance_bytes.saturating_sub(bytes);
     }
 
-    /// The log is closing. Returns whether what is queued has to be abandoned.
+    /// Marks the log as closing. Returns whether queued writes must be abandoned.
     pub(super) fn close(&mut self) -> bool {
         self.is_closing = true;
         self.disk_full_reason.is_some() || self.lacks_descriptors
@@ -147,7 +147,7 @@ impl Throttle {
         }
     }
 
-    /// Nothing waits any more.
+    /// Clears the shortage once writes proceed again.
     pub(super) fn resume(&mut self) {
         self.waiting_since = None;
         if self.disk_full_reason.take().is_some() {

@@ -1,4 +1,4 @@
-//! What both backends promise, against a model; and the tools that the backends' own tests share.
+//! Tests of both log backends against a model, and helpers for the backend-specific tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::rt::yield_now;
 use super::fault::Access;
 use super::*;
 
-/// A directory of its own for one test, removed at its end.
+/// A temporary directory, removed on drop.
 pub(crate) struct Scratch(tempfile::TempDir);
 
 impl Scratch {
@@ -30,7 +30,7 @@ impl std::ops::Deref for Scratch {
     }
 }
 
-/// Random numbers by seed.
+/// A seeded xorshift generator.
 pub(crate) struct Random(u64);
 
 impl Random {
@@ -46,7 +46,7 @@ impl Random {
     }
 }
 
-/// Segments as small as they get, so that a test rotates often.
+/// Options with the minimum segment size, so that tests rotate often.
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 64 << 10,
@@ -68,7 +68,7 @@ pub(crate) fn record(term: u64, index: u64, payload: &[u8], sync: bool) -> Recor
     }
 }
 
-/// Appends; the answer resolves with `done`.
+/// Appends `records`. The receiver resolves when `done` is called.
 pub(crate) fn append(log: &dyn Log, records: Vec<Record>) -> oneshot::Receiver<io::Result<()>> {
     let (sender, receiver) = oneshot::channel();
     log.append(records, Box::new(move |result| drop(sender.send(result))));
@@ -82,7 +82,7 @@ pub(crate) async fn append_all(log: &dyn Log, records: Vec<Record>) {
         .expect("the append succeeds");
 }
 
-/// Everything that the log holds.
+/// Reads all records.
 pub(crate) async fn contents(log: &dyn Log) -> Vec<(Position, u8, Bytes)> {
     let mut all = Vec::new();
     let mut next = 0;
@@ -168,7 +168,7 @@ fn a_possible_loss_is_reported_on_every_open_until_persisted() {
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost);
             kill(log).await;
-            // Killed before it could keep that; also where the one after it stops in order.
+            // The loss was not persisted before the kill, so it is reported again, even after a clean shutdown.
             let (log, recovery) = open("second");
             assert!(recovery.acknowledged_may_be_lost && !recovery.boot_changed);
             log.close().await.expect("a clean stop");
@@ -272,7 +272,7 @@ async fn random_walk(backend: Backend, seed: u64, steps: u64) {
             86..90 => log.sync().await.expect("sync"),
             90..95 => model.check(&*log, &when).await,
             _ => {
-                // Everything queued is to be written before the kill, or it may rightly be gone.
+                // Flush the queue first: a kill may legitimately lose queued writes.
                 log.sync().await.expect("sync");
                 let clean = random.below(2) == 0;
                 if clean {
@@ -487,7 +487,7 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
             crate::rt::sleep(Duration::from_millis(1)).await;
         }
         log.close().await.expect("a stop");
-        // No turn of the executor is needed to release the directory.
+        // The directory is released without yielding to the executor.
         drop(log);
         let last = completions.pop().unwrap().try_recv().unwrap();
         last.expect("done is called").expect_err("it is abandoned");
@@ -497,7 +497,7 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
     });
 }
 
-/// The purge covers records that are written and records that wait.
+/// The purge covers both written and queued records.
 #[test]
 fn a_purge_overtakes_appends_that_wait_for_space() {
     run_test(async {

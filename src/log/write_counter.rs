@@ -17,7 +17,7 @@ const BYTES: usize = 12;
 pub(super) struct WriteCounter(File);
 
 impl WriteCounter {
-    /// Opens or makes the tally at `path` and gives what was noted last; 0 where that cannot be read.
+    /// Opens or creates the counter at `path` and returns its last value, or 0 if it is missing or corrupt.
     pub(super) fn open(path: &Path) -> io::Result<(Self, u64)> {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
@@ -31,7 +31,7 @@ impl WriteCounter {
         Ok((WriteCounter(file), count))
     }
 
-    /// Notes that the store has taken `count` writes, which are on disk.
+    /// Records that the store has made `count` writes durable.
     pub(super) fn record(&self, count: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(count), 0)
     }

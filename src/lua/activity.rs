@@ -1,5 +1,5 @@
-//! What goes by real time while a script runs: preemption, the warning of a slow script, and the word to
-//! the node that requests are late because of a script. None of it changes what the script computes.
+//! The wall-clock side of a running script: preemption, the slow-script warning, and the busy flag that tells the node
+//! why requests are late. None of it affects the script's result.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -15,12 +15,12 @@ static LAST_LONG_MS: AtomicU64 = AtomicU64::new(0);
 static WARN_AFTER_MS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// Of this thread's script: its first checkpoint, 0 before it; and when it will be logged.
+    /// The time of the running script's first [`tick`], or 0 before it; and when to log it as slow.
     static FIRST_MS: Cell<u64> = const { Cell::new(0) };
     static WARN_AT_MS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Follows `busy-reply-threshold`. Nodes of one process share it.
+/// Sets `busy-reply-threshold`. All nodes in the process share it.
 pub fn warn_after_ms(ms: u64) {
     WARN_AFTER_MS.store(ms, Relaxed);
 }
@@ -35,7 +35,7 @@ pub(super) fn on_script_start() {
     FIRST_MS.set(0);
 }
 
-/// The script has done some more work. The engine's lock is held.
+/// Called periodically while a script runs, with the engine's lock held.
 pub(super) fn tick() {
     let (now_ms, after_ms) = (clock::monotonic_ms(), WARN_AFTER_MS.load(Relaxed));
     let first_ms = FIRST_MS.get();

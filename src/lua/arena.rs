@@ -3,13 +3,12 @@
 //! Lua hashes only the lower 32 bits of an address, and `guard.h` prints every address as if it were in the first
 //! region. So a script cannot tell which region it runs in.
 //!
-//! The allocator keeps its whole state at the region's beginning. So a copy of the region is all of Lua
-//! at that time, and whoever puts it back finds every value at its old address: what depends on
-//! addresses (the order of keys that are tables, `tostring`) and on how full the memory is comes out
-//! the same each time.
+//! The allocator keeps all its state at the start of the region. A copy of the region (an image) therefore captures the
+//! whole VM, and restoring it puts every value at its old address. This makes everything deterministic that depends on
+//! addresses (the order of table-valued keys, `tostring`) or on memory usage.
 //!
-//! Small blocks have a list of free ones for each size, and are cut from pages; a larger one is a row
-//! of pages, the first that is long enough. Pages of small blocks are never given back.
+//! Small blocks are bump-allocated from pages and have a free list per size class. Larger blocks are runs of pages,
+//! found by first fit. Pages of small blocks are never freed.
 //!
 //! An image fits the first [`PAGES`] pages. A script that needs more has them mapped on demand, and their
 //! bitmap lies outside the region, so that it is not copied with each image.
@@ -25,19 +24,19 @@ use crate::resp::Error;
 
 use super::budget;
 
-/// 64 GiB: far above what is loaded low, far below what the kernel places high.
+/// 64 GiB: far above the low mappings of the program, and far below the kernel's mmap area.
 pub const BASE: usize = 0x10_0000_0000;
 const STRIDE: usize = 1 << 32;
 const PAGE: usize = 4096;
 const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
 const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
 
-/// Sizes of small blocks: steps of 16 bytes up to 512, then four in each doubling.
+/// Size classes of small blocks: steps of 16 bytes up to 512, then four per doubling.
 const LINEAR_CLASSES: usize = 512 / 16;
 const SIZE_CLASSES: usize = LINEAR_CLASSES + 12;
 const SMALL_MAX: usize = PAGE;
 
-/// Pages from which small blocks are cut at a time.
+/// Pages added to the bump area at a time.
 const BUMP_PAGES: usize = 4;
 
 const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
@@ -77,7 +76,7 @@ impl Extension {
         let pages = end.next_multiple_of(PAGES).min(PAGES_MAX) - PAGES;
         let bytes = (pages - self.pages_mapped) * PAGE;
         if map(start + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
-            // Other replicas go on, so failing the script here would diverge from them.
+            // Other replicas continue, so failing the script here would diverge from them.
             tracing::error!(
                 "out of memory: cannot map {} bytes for a script; raise this process' address \
                  space or overcommit limit, and lower script-max-memory once the node runs",
@@ -106,11 +105,11 @@ fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
     let flags =
         libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
     let access = libc::PROT_READ | libc::PROT_WRITE;
-    // SAFETY: with MAP_FIXED_NOREPLACE nothing that is there is touched.
+    // SAFETY: MAP_FIXED_NOREPLACE never replaces an existing mapping.
     let found = unsafe { libc::mmap(address, bytes, access, flags, -1, 0) };
-    // An old kernel takes the address for a hint.
+    // Old kernels treat the address as a hint.
     if found != address && found != libc::MAP_FAILED {
-        // SAFETY: it was mapped just now, and nobody has seen it.
+        // SAFETY: the mapping was just created and is not referenced.
         unsafe { libc::munmap(found, bytes) };
     }
     let region = NonNull::new(found).filter(|_| found == address)?;
@@ -118,20 +117,20 @@ fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
     Some(region)
 }
 
-/// At the beginning of the region. Places are counted in bytes from there; 0 is none.
+/// The allocator's state, at the start of the region. Offsets are in bytes from there; 0 means none.
 #[repr(C)]
 struct Header {
-    /// For each size the first free block, which names the next.
+    /// The head of each size class's free list. A free block holds the offset of the next.
     free: [u32; SIZE_CLASSES],
-    /// What small blocks are cut from: begin and end.
+    /// Start and end of the bump area for small blocks.
     bump: u32,
     bump_end: u32,
-    /// Pages that may be used, and the highest that was, both counted from the beginning.
+    /// The page limit, and the high-water mark of used pages.
     pages_max: u32,
     pages_touched: u32,
-    /// Below this one, no page is free.
+    /// No page below this index is free.
     pages_full: u32,
-    /// Whether a block was refused.
+    /// Whether an allocation has failed.
     is_full: bool,
     /// A bit for each page that is in use.
     pages: [u64; PAGES / 64],
@@ -147,7 +146,7 @@ impl Arena {
     /// Maps the region of engine `number`.
     ///
     /// # Errors
-    /// Where its address is taken.
+    /// The address range is in use.
     pub fn map(number: usize) -> Result<Arena, Error> {
         let start = BASE + number * STRIDE;
         let region = map(start, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
@@ -159,17 +158,17 @@ impl Arena {
         Ok(Arena(region.cast()))
     }
 
-    /// What [`allocate`] is to be given.
+    /// The user data pointer for [`allocate`].
     pub fn start(&self) -> *mut c_void {
         self.0.as_ptr().cast()
     }
 
     fn header(&mut self) -> &mut Header {
-        // SAFETY: the region is mapped, and zeroes are a header, too.
+        // SAFETY: the region is mapped, and all zeroes are a valid header.
         unsafe { self.0.as_mut() }
     }
 
-    /// Begins anew, with nothing in it.
+    /// Resets the arena to empty.
     pub fn clear(&mut self) {
         let header = self.header();
         *header = Header {
@@ -185,7 +184,7 @@ impl Arena {
         header.pages[0] = 1;
     }
 
-    /// A copy of all that is in use.
+    /// Copies the used part of the region.
     pub fn copy(&mut self) -> Box<[u8]> {
         let pages = &self.header().pages;
         let last = pages.iter().rposition(|word| *word != 0).unwrap_or(0);
@@ -194,10 +193,10 @@ impl Arena {
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast::<u8>(), used * PAGE).into() }
     }
 
-    /// Puts a copy back, for a script that may use `bytes`.
+    /// Restores an image and limits the script to `bytes` of memory.
     pub fn restore(&mut self, copy: &[u8], bytes: usize) {
         let touched = self.header().pages_touched;
-        // SAFETY: a copy is no longer than the region, and no part of it.
+        // SAFETY: an image is no longer than the region and does not overlap it.
         unsafe {
             let start = self.0.as_ptr().cast::<u8>();
             std::ptr::copy_nonoverlapping(copy.as_ptr(), start, copy.len());
@@ -207,12 +206,12 @@ impl Arena {
         header.pages_touched = touched;
     }
 
-    /// Whether a block was refused since the last [`Arena::restore`].
+    /// Whether an allocation has failed since the last [`Arena::restore`].
     pub fn is_full(&mut self) -> bool {
         self.header().is_full
     }
 
-    /// Gives memory back to the system that only a large script needs.
+    /// Returns memory above the idle size to the OS.
     pub fn trim(&mut self) {
         let touched = self.header().pages_touched as usize * PAGE;
         if touched <= SCRIPT_IDLE_BYTES_MAX {
@@ -222,8 +221,8 @@ impl Arena {
         extension(start).release(start);
         let touched = touched.min(SCRIPT_IMAGE_BYTES_MAX);
         self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE) as u32;
-        // SAFETY: within the region; nobody reads it before a copy is put back, and what lies behind
-        // that is written first.
+        // SAFETY: the range is within the region. Nothing reads it before an image is restored, and memory after the
+        // image is written before it is read.
         unsafe {
             let start = self.0.as_ptr().cast::<u8>().add(SCRIPT_IDLE_BYTES_MAX);
             libc::madvise(
@@ -235,7 +234,7 @@ impl Arena {
     }
 }
 
-/// Which of the [`SIZE_CLASSES`] has room for so many bytes, at most [`SMALL_MAX`].
+/// The smallest size class that fits `bytes`, which is at most [`SMALL_MAX`].
 fn size_class(bytes: usize) -> usize {
     if bytes <= 512 {
         return bytes.div_ceil(16) - 1;
@@ -245,7 +244,7 @@ fn size_class(bytes: usize) -> usize {
     LINEAR_CLASSES + (doubling - 9) * 4 + quarter
 }
 
-/// Bytes of a block of this size.
+/// The block size of a size class.
 fn class_bytes(class: usize) -> usize {
     match class.checked_sub(LINEAR_CLASSES) {
         None => (class + 1) * 16,
@@ -261,7 +260,7 @@ impl Header {
 
     fn word(&mut self, offset: u32) -> *mut u32 {
         let start = std::ptr::from_mut(self).cast::<u8>();
-        // SAFETY: a place is that of a block of this region, which begins at a multiple of 16.
+        // SAFETY: the offset is that of a block in this region, and blocks are 16-byte aligned.
         unsafe { start.add(offset as usize).cast() }
     }
 
@@ -275,7 +274,7 @@ impl Header {
     fn alloc_small(&mut self, class: usize) -> Option<u32> {
         let offset = self.free[class];
         if offset != 0 {
-            // SAFETY: what is in the list was put there by `put_free`.
+            // SAFETY: every block in the free list was linked by `put_free`.
             self.free[class] = unsafe { *self.word(offset) };
             return Some(offset);
         }
@@ -288,7 +287,7 @@ impl Header {
         Some(offset)
     }
 
-    /// Takes pages to cut from; what is left of the old ones becomes free blocks.
+    /// Allocates a new bump area, and moves the rest of the old one to the free lists.
     fn refill_bump(&mut self) -> Option<()> {
         let taken = [BUMP_PAGES, 1]
             .into_iter()
@@ -336,7 +335,7 @@ impl Header {
         }
     }
 
-    /// The first page of `from..end` that is in use, or is not; `end` if there is none.
+    /// The first page in `from..end` whose state equals `used`, or `end` if there is none.
     fn seek(&mut self, from: usize, end: usize, used: bool) -> usize {
         let mut page = from;
         while page < end {
@@ -388,7 +387,7 @@ impl Header {
         }
     }
 
-    /// Makes a block larger or smaller where it is, if that can be done.
+    /// Resizes a block in place, if possible.
     fn resize(&mut self, offset: u32, old: usize, new: usize) -> bool {
         if old <= SMALL_MAX || new <= SMALL_MAX {
             return old.max(new) <= SMALL_MAX && size_class(old) == size_class(new);
@@ -408,10 +407,10 @@ impl Header {
     }
 }
 
-/// Lua's allocator: `new` bytes instead of `old`, where 0 is no block.
+/// Lua's allocator: resizes a block from `old` to `new` bytes, where 0 means no block.
 ///
 /// # Safety
-/// `start` is that of an arena whose engine's lock is held, and the block is one that this function gave.
+/// `start` is the start of an arena whose engine's lock is held, and `block` came from this function.
 pub unsafe extern "C" fn allocate(
     start: *mut c_void,
     block: *mut c_void,
@@ -429,7 +428,7 @@ pub unsafe extern "C" fn allocate(
         return std::ptr::null_mut();
     }
     if new > old {
-        // More than the copying: what is made is looked at again when garbage is collected.
+        // Charge more than the copy, because the garbage collector visits the block later.
         budget::spend(budget::version().costs().allocation);
         budget::spend_bytes(new);
     }
@@ -437,14 +436,14 @@ pub unsafe extern "C" fn allocate(
         return block;
     }
     let Some(moved) = header.alloc(new) else {
-        // To make a block smaller must not fail.
+        // Lua requires that shrinking never fails.
         if new <= old {
             return block;
         }
         budget::spend_all();
         return std::ptr::null_mut();
     };
-    // SAFETY: both blocks are of this region, apart from each other, and at least so long.
+    // SAFETY: both blocks are in this region, do not overlap, and are long enough.
     unsafe {
         let moved = start.add(moved as usize);
         if old > 0 {

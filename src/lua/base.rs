@@ -1,5 +1,4 @@
-//! Functions of Lua's base library that are ours: those that Redis has otherwise, and those that could
-//! do harm.
+//! Replacements for functions of Lua's base library that behave differently in Redis or are unsafe.
 
 use super::budget;
 use super::buffer::Buffer;
@@ -18,15 +17,15 @@ pub const FUNCTIONS: [(&str, Function); 6] = [
 /// The table `os`.
 pub const OS: [(&str, Function); 1] = [("clock", clock)];
 
-/// Seconds since the script began, with a unit of work taken for a nanosecond: the same on every replica.
+/// Seconds since the script started, counting one unit of work as a nanosecond, so that all replicas agree.
 extern "C-unwind" fn clock(lua: Lua) -> i32 {
-    // As long as the system call that it stands for.
+    // About the cost of the system call that this replaces.
     budget::spend(100);
     lua.push_number(budget::spent() as f64 / 1e9);
     1
 }
 
-/// An error of Redis' own is a table; who calls `pcall` sees its text, as before Redis 7.
+/// A Redis error is a table, but `pcall` returns only its message, as before Redis 7.
 extern "C-unwind" fn pcall(lua: Lua) -> i32 {
     if lua.top() == 0 {
         lua.push_boolean(false);
@@ -67,8 +66,7 @@ extern "C-unwind" fn set_metatable(lua: Lua) -> i32 {
     1
 }
 
-/// Garbage is collected when it is time, and nothing that a script says changes that: a full collection
-/// takes long.
+/// Scripts cannot trigger or tune garbage collection, because a full collection is slow.
 extern "C-unwind" fn collect_garbage(lua: Lua) -> i32 {
     let option = match lua.kind(1) {
         Kind::Absent | Kind::Nil => b"collect",
@@ -108,8 +106,7 @@ extern "C-unwind" fn load_string(lua: Lua) -> i32 {
     compile(lua)
 }
 
-/// The pieces come first, and then the text is read as a whole: nothing of a script runs while Lua is
-/// in the midst of compiling.
+/// Collects all pieces before compiling, so that no script code runs during compilation.
 extern "C-unwind" fn load(lua: Lua) -> i32 {
     if !matches!(lua.kind(2), Kind::Absent | Kind::Nil) {
         lua.check_bytes(2);
@@ -151,8 +148,8 @@ extern "C-unwind" fn load(lua: Lua) -> i32 {
     compile(lua)
 }
 
-/// Compiles the first value under the name that is the second. Both stay on the stack meanwhile: Lua
-/// itself does not hold on to the name (CVE-2025-49844).
+/// Compiles stack value 1 with value 2 as the chunk name. Both stay on the stack, because Lua does not anchor the name
+/// itself (CVE-2025-49844).
 fn compile(lua: Lua) -> i32 {
     let source = lua.bytes(1).unwrap_or_default();
     if source.len() > budget::version().source_bytes_max() {
@@ -160,7 +157,7 @@ fn compile(lua: Lua) -> i32 {
         lua.push_bytes(b"chunk is too long");
         return 2;
     }
-    // Lua takes the name up to its first zero, and so does this string.
+    // Lua truncates the name at its first NUL, so anchor the truncated string.
     let name = lua.bytes(2).unwrap_or_default();
     let end = name.iter().position(|byte| *byte == 0);
     lua.push_bytes(&name[..end.unwrap_or(name.len())]);

@@ -1,4 +1,4 @@
-//! `bit`: operations on numbers as 32 bits, as Lua BitOp has them.
+//! `bit`: 32-bit operations, compatible with Lua BitOp.
 
 use super::ffi::{Function, Lua};
 
@@ -17,13 +17,13 @@ pub const FUNCTIONS: [(&str, Function); 12] = [
     ("tohex", to_hex),
 ];
 
-/// An argument's lowest 32 bits. The sum leaves them as the lowest of the mantissa.
+/// An argument's lowest 32 bits. Adding 2^52 + 2^51 moves them to the low bits of the mantissa.
 fn bits(lua: Lua, index: i32) -> u32 {
     const SHIFT: f64 = 6_755_399_441_055_744.0;
     (lua.check_number(index) + SHIFT).to_bits() as u32
 }
 
-/// Results have a sign.
+/// Pushes the result as a signed number.
 fn push_result(lua: Lua, bits: u32) -> i32 {
     lua.push_number(f64::from(bits as i32));
     1
@@ -84,7 +84,7 @@ extern "C-unwind" fn rotate_right(lua: Lua) -> i32 {
     shift(lua, u32::rotate_right)
 }
 
-/// Eight digits or as many as asked for; a negative number asks for capitals.
+/// Formats eight digits, or the given number. A negative number selects upper case.
 extern "C-unwind" fn to_hex(lua: Lua) -> i32 {
     let value = bits(lua, 1);
     let digits = match lua.top() {

@@ -10,7 +10,7 @@ use super::activity;
 use super::ffi::{Lua, State};
 use super::version::Version;
 
-/// Instructions after which their number is taken from the ledger.
+/// Instructions between two charges to the budget.
 pub const HOOK_INSTRUCTIONS: i32 = 1000;
 
 /// As `quorate_cached_bytes` in `guard.h`: larger copies go to main memory.
@@ -19,7 +19,7 @@ const CACHED_BYTES: usize = 256 * 1024;
 /// As `struct quorate_ledger` in `guard.h`.
 #[repr(C)]
 struct Meter {
-    /// Of the current slice. Negative only if `reserve` is 0.
+    /// Work left in the current slice. Negative only if `reserve` is 0.
     left: i64,
     current: *mut State,
     functions: [extern "C" fn(f64) -> f64; 12],
@@ -31,7 +31,7 @@ struct Meter {
     coroutine_work: u32,
 }
 
-/// What only Rust needs of the ledger.
+/// The part of the budget that the C code does not need.
 struct Budget {
     meter: *mut Meter,
     granted: i64,
@@ -52,11 +52,11 @@ thread_local! {
 }
 
 unsafe extern "C" {
-    /// The calling thread's ledger.
+    /// The calling thread's meter.
     safe fn quorate_lua_meter() -> *mut Meter;
 }
 
-/// This thread's budget. It may be dereferenced, and so may its `meter` once [`open`] was called: by everything that
+/// This thread's budget. The pointer is always valid. Its `meter` is valid after [`open`], and so for all code that
 /// runs inside an engine.
 #[inline]
 fn budget() -> *mut Budget {
@@ -91,16 +91,16 @@ extern "C" fn atan2(y: f64, x: f64) -> f64 {
 /// # Safety
 /// `bytes` points to `length` bytes.
 unsafe extern "C" fn hash(bytes: *const u8, length: usize) -> u32 {
-    // SAFETY: as promised.
+    // SAFETY: guaranteed by the caller.
     xxhash_rust::xxh3::xxh3_64(unsafe { std::slice::from_raw_parts(bytes, length) }) as u32
 }
 
-/// Opens the ledger with this much work. The engine's lock is held until [`close`].
+/// Starts metering with a budget of `work`. The engine's lock is held until [`close`].
 pub fn open(work: u64, version: Version) {
     let granted = i64::try_from(work).unwrap_or(i64::MAX);
     let left = granted.min(SCRIPT_WORK_SLICE as i64);
     activity::on_script_start();
-    // SAFETY: both are this thread's, and nobody keeps a reference to them.
+    // SAFETY: both are thread-local, and no reference to them is held.
     unsafe {
         *budget() = Budget {
             meter: quorate_lua_meter(),
@@ -124,7 +124,7 @@ pub fn open(work: u64, version: Version) {
     }
 }
 
-/// From here on nothing is refused: for what is done with a script's result.
+/// Lifts the limit, so that the script's result can be read.
 pub fn close() {
     // SAFETY: as in `open`.
     unsafe {
@@ -134,7 +134,7 @@ pub fn close() {
     }
 }
 
-/// Begins the next slice once `left` is negative. Answers whether there is work left.
+/// Starts the next slice once `left` is negative. Returns whether any budget is left.
 #[cold]
 extern "C" fn refill() -> i32 {
     // SAFETY: as in `open`.
@@ -164,7 +164,7 @@ pub fn spent() -> u64 {
     unsafe { ((*budget()).granted - (*budget()).reserve).saturating_sub((*meter()).left) as u64 }
 }
 
-/// Takes work. Where nothing is left, the next call of Lua's API raises.
+/// Charges work. If the budget is exhausted, the next Lua API call raises an error.
 #[inline]
 pub fn spend(work: u64) {
     // SAFETY: as in `open`.
@@ -177,7 +177,7 @@ pub fn spend(work: u64) {
     }
 }
 
-/// Takes the work of going through so many bytes.
+/// Charges for processing `bytes` bytes.
 #[inline]
 pub fn spend_bytes(bytes: usize) {
     // SAFETY: as in `open`.
@@ -185,25 +185,25 @@ pub fn spend_bytes(bytes: usize) {
     spend(bytes as u64 >> shifts[usize::from(bytes > CACHED_BYTES)]);
 }
 
-/// Takes the work of searching so many bytes, which is quick at any size.
+/// Charges for searching `bytes` bytes, at the cached rate for any size.
 pub fn spend_search(bytes: usize) {
     spend(bytes as u64 >> version().costs().byte_shifts[0]);
 }
 
-/// Leaves nothing: the script ends here.
+/// Exhausts the budget, which stops the script.
 pub fn spend_all() {
     // SAFETY: as in `open`.
     unsafe { ((*meter()).left, (*budget()).reserve) = (-1, 0) };
 }
 
-/// Whether the script has done all it may.
+/// Whether the budget is exhausted.
 #[inline]
 pub fn is_spent() -> bool {
     // SAFETY: as in `open`.
     unsafe { (*meter()).left < 0 }
 }
 
-/// Lua calls this after [`HOOK_INSTRUCTIONS`], and raises behind it where nothing is left.
+/// Lua calls this every [`HOOK_INSTRUCTIONS`], and raises an error afterwards if the budget is exhausted.
 pub extern "C-unwind" fn hook(_: Lua, _: *mut super::ffi::DebugInfo) {
     spend(HOOK_INSTRUCTIONS as u64 * version().costs().instruction);
 }

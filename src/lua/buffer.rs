@@ -1,9 +1,9 @@
-//! Bytes that grow, in Lua's memory: bounded like all of it, and gone when something is raised.
+//! A growable byte buffer in Lua's heap, so that it counts towards the memory limit and does not leak on a Lua error.
 
 use super::budget;
 use super::ffi::Lua;
 
-/// It has a place of its own on the stack, above which its user works.
+/// The buffer occupies one stack slot. The caller may use the stack above it.
 pub struct Buffer {
     lua: Lua,
     stack_index: i32,
@@ -13,7 +13,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer on top of the stack.
+    /// Pushes an empty buffer onto the stack.
     pub fn new(lua: Lua) -> Buffer {
         let capacity = 128;
         let start = lua.new_bytes(capacity);
@@ -31,15 +31,15 @@ impl Buffer {
     }
 
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: so many bytes were written there; the block stays as long as the stack has it.
+        // SAFETY: `length` bytes are initialized, and the block lives as long as it is on the stack.
         unsafe { std::slice::from_raw_parts(self.start, self.length) }
     }
 
-    /// Appends bytes. Raises where there is no memory.
+    /// Appends bytes. Raises a Lua error if out of memory.
     pub fn put(&mut self, bytes: &[u8]) {
         budget::spend_bytes(bytes.len());
         self.reserve(bytes.len());
-        // SAFETY: there is room, in a block that nobody else writes to.
+        // SAFETY: the capacity was reserved, and nothing else writes to the block.
         unsafe {
             let end = self.start.add(self.length);
             std::ptr::copy_nonoverlapping(bytes.as_ptr(), end, bytes.len());
@@ -61,14 +61,14 @@ impl Buffer {
         }
     }
 
-    /// Appends the last `period` bytes again and again, until there are `length` in all.
+    /// Repeats the last `period` bytes until the buffer has `length` bytes.
     pub fn fill(&mut self, period: usize, length: usize) {
         self.reserve(length.saturating_sub(self.length));
         budget::spend_bytes(length - self.length);
         let mut known = period.min(self.length);
         while self.length < length && known > 0 {
             let more = known.min(length - self.length);
-            // SAFETY: there is room, behind what is copied.
+            // SAFETY: the capacity was reserved, and the destination lies after the source.
             unsafe {
                 let end = self.start.add(self.length);
                 std::ptr::copy_nonoverlapping(end.sub(known), end, more);
@@ -84,7 +84,7 @@ impl Buffer {
         }
         let capacity = self.length.saturating_add(more).max(self.capacity * 2);
         let start = self.lua.new_bytes(capacity);
-        // SAFETY: the new block is as large as the old one, and apart from it.
+        // SAFETY: the new block is larger than the old one and does not overlap it.
         unsafe { std::ptr::copy_nonoverlapping(self.start, start, self.length) };
         self.lua.replace(self.stack_index);
         (self.start, self.capacity) = (start, capacity);

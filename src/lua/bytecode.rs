@@ -5,7 +5,7 @@ pub struct Prototype<'d> {
     pub upvalues: usize,
     pub registers: usize,
     pub code: Vec<Instruction>,
-    /// `None` for a constant that is no string.
+    /// `None` for a constant that is not a string.
     pub strings: Vec<Option<&'d [u8]>>,
     pub inner: Vec<Prototype<'d>>,
 }
@@ -61,7 +61,7 @@ impl<'d> Reader<'d> {
         self.bytes(N)?.try_into().ok()
     }
 
-    /// Without its terminating zero.
+    /// Reads a string, without its terminating NUL.
     fn string(&mut self) -> Option<&'d [u8]> {
         let length = usize::from_ne_bytes(self.array()?);
         Some(&self.bytes(length)?[..length.saturating_sub(1)])

@@ -1,4 +1,4 @@
-//! Compiled scripts and loaded libraries, as images. Those used last stay.
+//! An LRU cache of VM images for compiled scripts and loaded libraries.
 
 use foldhash::fast::RandomState;
 use hashbrown::{Equivalent, HashMap};
@@ -7,14 +7,14 @@ use crate::limits::SCRIPT_IMAGES_BYTES_MAX;
 
 use super::engine::{Base, Image};
 
-/// What an image was made of.
+/// Identifies an image by its inputs.
 #[derive(Clone, Copy)]
 pub struct Key<'k> {
     pub base: Base,
     /// A library's name, or the SHA-1 of a script.
     pub name: &'k [u8],
-    /// The text of a library, which may be replaced by another of its name. A script has its text in
-    /// its name.
+    /// A library's source, since another library with the same name may replace it. Empty for a script, whose SHA-1
+    /// identifies its source.
     pub source: &'k [u8],
 }
 
@@ -45,7 +45,7 @@ impl Equivalent<Name> for Key<'_> {
 struct Slot {
     image: Image,
     source: Box<[u8]>,
-    /// Counts uses of the cache.
+    /// The cache's use counter at the last access.
     used_at: u64,
 }
 
@@ -55,7 +55,7 @@ impl Slot {
     }
 }
 
-/// Which image is there changes no result, only its time: it may differ between replicas.
+/// The contents affect only speed, never results, so they may differ between replicas.
 #[derive(Default)]
 pub struct Cache {
     images: HashMap<Name, Slot, RandomState>,
@@ -71,7 +71,7 @@ impl Cache {
         (*slot.source == *key.source).then_some(&slot.image)
     }
 
-    /// Takes an image in. Others go for it where there are too many.
+    /// Inserts an image, evicting the least recently used ones to stay within the size limit.
     pub fn put(&mut self, key: Key<'_>, image: Image) -> &Image {
         let name = Name {
             base: key.base,

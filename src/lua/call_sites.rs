@@ -27,10 +27,10 @@ const HARMLESS: [&str; 20] = [
     "xpcall",
 ];
 
-/// Registers that the analysis of a script copies at most: some milliseconds.
+/// The analysis budget per script, in registers copied: a few milliseconds.
 const EFFORT_MAX: usize = 2_000_000;
 
-/// An operand from here on is a constant.
+/// Operands from this value on are constants.
 const FIRST_CONSTANT: usize = 256;
 
 mod op {
@@ -68,7 +68,7 @@ mod op {
     pub const VARARG: u32 = 37;
 }
 
-/// What is known of a value.
+/// The abstract value of a register.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Value {
     /// None of the tracked values.
@@ -86,7 +86,7 @@ enum Value {
 }
 
 impl Value {
-    /// Whether it may go anywhere.
+    /// Whether the value may escape without defeating the analysis.
     fn is_plain(self) -> bool {
         matches!(self, Value::Other | Value::Constant(_) | Value::Key)
     }
@@ -107,7 +107,7 @@ enum Capture {
     None,
     /// Either side may assign it, so nothing is known of its value.
     Mutable,
-    /// The closure relies on its value, so nobody may assign it.
+    /// The closure relies on the register's value, so it must not be assigned.
     Frozen,
 }
 
@@ -147,7 +147,7 @@ impl Registers {
             .try_for_each(|at| self.set(at, Value::Other))
     }
 
-    /// `count` registers from `first`; all from there for the `None` of a variable number.
+    /// `count` registers from `first`, or all remaining ones if the count is variable (`None`).
     fn range(&self, first: usize, count: Option<usize>) -> Range<usize> {
         first..count.map_or(self.0.len(), |count| first + count)
     }
@@ -178,7 +178,7 @@ impl Registers {
     }
 }
 
-/// All calls of a script, some of them repeatedly; `None` if they cannot be known.
+/// All call sites of a script, possibly with duplicates. `None` if they cannot be determined.
 pub fn of(main: &Prototype<'_>) -> Option<Vec<CallSite>> {
     let mut analysis = Analysis {
         calls: Vec::new(),

@@ -1,4 +1,4 @@
-//! A Lua VM: the images that scripts begin from, and how one is run.
+//! A Lua VM: builds the memory images that scripts start from, and runs them.
 //!
 //! The process has a pool of them, which grows to the number of scripts that have run at once. A thread takes the one
 //! that it had last, or the first free one. Results do not depend on which it gets (`arena.rs`).
@@ -24,20 +24,19 @@ use super::run::{self, Run, enter};
 use super::version::Version;
 use super::{budget, reply, setup};
 
-/// Where things are on the stack of each image.
+/// Fixed stack indices in every image.
 pub mod stack {
-    /// The function that tells where an error came from.
+    /// The error handler, which adds the source location.
     pub const HANDLER: i32 = 1;
-    /// What turns the script or library, and what the run is given, into a function and its arguments.
+    /// The function that turns the script or library and the run's input into a callable and its arguments.
     pub const PREPARE: i32 = 2;
-    /// The names of [`FIELDS`](super::super::reply::FIELDS). Nothing may be allocated when a result is
-    /// read.
+    /// The strings of [`FIELDS`](super::super::reply::FIELDS), preallocated because reading a result must not allocate.
     pub const FIELDS: i32 = 3;
-    /// The compiled script, or the table of a library's functions, with others behind it.
+    /// The compiled script, or a library's function table followed by its other tables.
     pub const SCRIPT: i32 = FIELDS + super::super::reply::FIELDS.len() as i32;
 }
 
-/// Lua as it was at one time.
+/// A snapshot of the VM's memory.
 pub struct Image {
     pub bytes: Box<[u8]>,
     pub lua: Lua,
@@ -53,7 +52,7 @@ pub struct Base {
     pub is_library: bool,
 }
 
-/// A library's engine version and source, and what loading it gave.
+/// A library's engine version, source and load result.
 type Loaded = (Version, Box<[u8]>, Result<Library, Error>);
 
 pub struct Engine {
@@ -68,7 +67,7 @@ pub struct Engine {
 static ENGINES: [CachePadded<Mutex<Option<Engine>>>; SCRIPT_ENGINES_MAX] =
     [const { CachePadded::new(Mutex::new(None)) }; _];
 
-/// The engines from this one on cannot be mapped.
+/// The number of usable engines: higher ones cannot be mapped.
 static USABLE: AtomicUsize = AtomicUsize::new(SCRIPT_ENGINES_MAX);
 
 thread_local! {
@@ -76,12 +75,12 @@ thread_local! {
     static LAST_USED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Does `work` with an engine. Waits if all are in use.
+/// Runs `work` with an engine. Waits if all are in use.
 ///
 /// # Errors
-/// In a script of the same thread, or where Lua's memory cannot be had.
+/// This thread is already running a script, or Lua's memory cannot be mapped.
 pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, Error> {
-    /// Also after a panic of a command.
+    /// Resets the thread's state on drop, even if a command panics.
     struct Running;
     impl Drop for Running {
         fn drop(&mut self) {
@@ -101,18 +100,18 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     drop(running);
     match result {
         Ok(result) => result,
-        // An error where none was expected: Lua would have ended the process.
+        // An error outside a protected call, on which stock Lua would exit the process.
         Err(panic) if panic.is::<Unprotected>() => Err(Error::fixed("ERR the script was stopped")),
         Err(panic) => resume_unwind(panic),
     }
 }
 
-/// Locks a free engine, and makes it if it is new.
+/// Locks a free engine, creating it on first use.
 ///
 /// # Errors
-/// Not even the first one can be mapped.
+/// Not even the first engine can be mapped.
 fn lock() -> Result<MutexGuard<'static, Option<Engine>>, Error> {
-    /// After this long the holders run long scripts.
+    /// How long to spin before assuming that all engines run long scripts.
     const SPIN: Duration = Duration::from_millis(1);
     let mut since = None;
     loop {
@@ -172,10 +171,10 @@ impl Engine {
         Ok(image.lua)
     }
 
-    /// Makes an image: `add` puts onto the base's stack what belongs there.
+    /// Builds an image from a base. `add` pushes the script or library onto its stack.
     ///
     /// # Errors
-    /// Those of `add`, or where that took too much.
+    /// `add` fails, or exceeds the work or memory limit.
     pub fn build_image<R>(
         &mut self,
         base: Base,
@@ -195,10 +194,11 @@ impl Engine {
         }
     }
 
-    /// Runs what `key` names, whose image is made by `add` where there is none. Errors call it `name`.
+    /// Runs the script or function for `key`, building its image with `add` if it is not cached. `name` appears in
+    /// errors.
     ///
     /// # Errors
-    /// The script's own, and those of making its image.
+    /// The script fails, or its image cannot be built.
     pub fn run(
         &mut self,
         key: Key<'_>,
@@ -253,7 +253,7 @@ impl Engine {
     }
 }
 
-/// The image of what is there now, without garbage.
+/// Collects garbage and takes an image.
 fn finish(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
     match lua.protect(Lua::collect) {
         true => Ok(Image {
@@ -264,7 +264,7 @@ fn finish(lua: Lua, arena: &mut Arena) -> Result<Image, Error> {
     }
 }
 
-/// For a script: its keys and arguments are globals, and it is called without any.
+/// Prepares a script's call: sets the globals `KEYS` and `ARGV`, and passes no arguments.
 pub extern "C-unwind" fn push_script(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let input = run.input;
@@ -279,7 +279,7 @@ pub extern "C-unwind" fn push_script(lua: Lua) -> i32 {
     1
 }
 
-/// For a function, which the run names: its keys and arguments are its arguments.
+/// Prepares the call of the run's function: passes the keys and the arguments as two tables.
 pub extern "C-unwind" fn push_function(lua: Lua) -> i32 {
     let Some(run) = run::current() else { return 0 };
     let (input, name) = (run.input, run.name);

@@ -1,4 +1,4 @@
-//! Errors as scripts see them, and as clients do.
+//! Script errors, as Lua values and as replies to clients.
 
 use crate::resp::{Error, format_double};
 
@@ -37,7 +37,7 @@ fn exceeded(setting: &str, value: u64) -> Error {
     ))
 }
 
-/// Puts an error on the stack as `redis.pcall` answers it: a table whose field `err` begins with a code.
+/// Pushes an error as `redis.pcall` returns it: a table whose `err` field starts with an error code.
 pub fn push(lua: Lua, text: &[u8]) {
     let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let start = text.iter().position(|byte| !is_end(byte));
@@ -59,14 +59,13 @@ pub fn push(lua: Lua, text: &[u8]) {
     lua.raw_set(-3);
 }
 
-/// Raises an error of ours as Redis does: code and text in a table, without the place.
+/// Raises an error as Redis does: a table with code and message, without a source location.
 pub fn raise(lua: Lua, text: &str) -> ! {
     push(lua, text.as_bytes());
     lua.raise()
 }
 
-/// The handler of errors that nobody catches: it makes a table of what was raised, and adds where it
-/// came from.
+/// The handler for uncaught errors: wraps the error in a table and adds its source location.
 pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
     let frame = lua.debug_info(1);
     let frame = match frame.is_some_and(|frame| frame.is_native()) {
@@ -92,7 +91,7 @@ pub extern "C-unwind" fn handler(lua: Lua) -> i32 {
     1
 }
 
-/// Puts on the stack what `tostring` gives.
+/// Pushes the result of `tostring`.
 pub fn push_description(lua: Lua, index: i32) {
     lua.get_field(super::ffi::GLOBALS, c"tostring");
     lua.push_value(index);
@@ -103,15 +102,15 @@ pub fn push_description(lua: Lua, index: i32) {
     }
 }
 
-/// What a failed call has left, read without allocating in Lua.
+/// The error of a failed call, read without allocating in Lua.
 pub enum Failure {
-    /// An error with its table.
+    /// An error table.
     Raised {
         text: String,
         /// Source and line.
         location: Option<(String, String)>,
     },
-    /// Something that the handler could not work on.
+    /// An error that the handler could not convert to a table.
     Broken(String),
 }
 
@@ -137,7 +136,7 @@ impl Failure {
         }
     }
 
-    /// The client's reply, for a script or function that errors call `name`.
+    /// The error reply for the script or function `name`.
     pub fn reply(self, name: &str) -> Error {
         match self {
             Failure::Raised {

@@ -1,34 +1,33 @@
-//! Lua's C API, as far as it is used here.
+//! Bindings for the parts of Lua's C API that we use.
 //!
-//! What Lua raises leaps over the frames between it and whoever catches it, and nothing in them is
-//! dropped. So whatever is called by Lua keeps what it allocates in Lua's memory or in the run
-//! ([`super::run::Run`]), and has nothing to drop when it calls a function of this file. Outside of a
-//! protected call only functions may be used that allocate nothing.
+//! A Lua error jumps over the frames up to the protected call without running destructors. So code called from Lua must
+//! keep its allocations in Lua's heap or in the run ([`super::run::Run`]), and must own nothing that needs dropping
+//! when it calls a function of this file. Outside a protected call, only functions that do not allocate may be used.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-/// A coroutine as C knows it.
+/// `lua_State`.
 #[repr(C)]
 pub struct State {
     _private: [u8; 0],
 }
 
-/// A coroutine: its stack, and through it all of Lua. Indices count from 1, or from -1 at the top.
+/// A handle to a coroutine's stack, and through it to the VM. Indices count from 1, or from -1 at the top.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(transparent)]
 pub struct Lua(pub *mut State);
 
-/// What Lua can call. It answers how many values on top of the stack are its results.
+/// `lua_CFunction`. Returns the number of results on top of the stack.
 pub type Function = extern "C-unwind" fn(Lua) -> c_int;
 
 pub type Allocate = unsafe extern "C" fn(*mut c_void, *mut c_void, usize, usize) -> *mut c_void;
 type Reader = unsafe extern "C" fn(*mut State, *mut c_void, *mut usize) -> *const c_char;
 type Writer = unsafe extern "C" fn(*mut State, *const u8, usize, *mut c_void) -> c_int;
 
-/// The table of globals, as an index.
+/// The pseudo-index of the globals table.
 pub const GLOBALS: c_int = -10002;
 
-/// The index of a closure's own value, counted from 1.
+/// The pseudo-index of a closure's upvalue, counted from 1.
 pub const fn upvalue_index(number: c_int) -> c_int {
     GLOBALS - number
 }
@@ -39,7 +38,7 @@ const GC_COLLECT: c_int = 2;
 const GC_KILOBYTES: c_int = 3;
 const GC_BYTES: c_int = 4;
 
-/// What a value is.
+/// The type of a Lua value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Absent,
@@ -55,7 +54,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What `type` calls it.
+    /// The name that Lua's `type` returns.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Absent => "no value",
@@ -94,8 +93,8 @@ macro_rules! api {
         }
         impl Lua {
             $($(#[$note])* #[inline] pub fn $name(self $(, $arg: $kind)*) $(-> $result)? {
-                // SAFETY: a `Lua` comes from `new` or from Lua itself, and its memory is there as long
-                // as the process. What an index must be stands with the functions' callers.
+                // SAFETY: a `Lua` comes from `new` or from Lua itself, and its memory stays mapped for the life of the
+                // process. Callers must pass valid indices.
                 unsafe { $symbol(self.0 $(, $arg)*) }
             })*
         }
@@ -135,7 +134,7 @@ api! {
     check_number = luaL_checknumber(index: c_int) -> f64;
     check_integer = luaL_checkinteger(index: c_int) -> isize;
     optional_integer = luaL_optinteger(index: c_int, default: isize) -> isize;
-    /// The place of the running code at a level of calls, as errors begin with it.
+    /// Pushes the source location at a call level, in the form that prefixes error messages.
     push_where = luaL_where(level: c_int);
 }
 
@@ -177,12 +176,12 @@ unsafe extern "C-unwind" {
 }
 
 impl Lua {
-    /// A new Lua, with nothing in it. `None` where there is no memory.
+    /// Creates an empty Lua state. `None` if out of memory.
     ///
     /// # Safety
-    /// `allocate` is a right allocator when it is given `data`, and its memory stays.
+    /// `allocate` is a valid allocator when given `data`, and its memory stays mapped.
     pub unsafe fn new(allocate: Allocate, data: *mut c_void) -> Option<Lua> {
-        // SAFETY: as promised.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             let state = lua_newstate(allocate, data);
             if state.is_null() {
@@ -193,11 +192,10 @@ impl Lua {
         }
     }
 
-    /// Does `work` as a function of Lua, whose errors are caught: then it answers false. It has a stack
-    /// of its own.
+    /// Runs `work` in a protected call with its own stack frame. Returns false if it raised an error.
     pub fn protect(self, mut work: impl FnMut(Lua)) -> bool {
         extern "C-unwind" fn call<W: FnMut(Lua)>(lua: Lua) -> c_int {
-            // SAFETY: `protect` gives its own closure, of this type, and waits.
+            // SAFETY: `protect` passes a closure of this type, which outlives the call.
             unsafe { (*lua.pointer(1).cast_mut().cast::<W>())(lua) };
             0
         }
@@ -245,14 +243,13 @@ impl Lua {
         unsafe { lua_pushlstring(self.0, bytes.as_ptr(), bytes.len()) }
     }
 
-    /// A function with `values` from the top of the stack as its own.
+    /// Pushes a closure, popping `values` upvalues from the stack.
     pub fn push_function(self, function: Function, values: c_int) {
         // SAFETY: as for the functions above.
         unsafe { lua_pushcclosure(self.0, function, values) }
     }
 
-    /// The bytes of a string; a number in the stack becomes one. They are there as long as the value is
-    /// in the stack.
+    /// The bytes of a string; a number is converted in place. They are valid while the value is on the stack.
     pub fn bytes<'s>(self, index: c_int) -> Option<&'s [u8]> {
         let mut length = 0;
         // SAFETY: as for the functions above. A string's bytes never move, and stay while it is used.
@@ -262,7 +259,7 @@ impl Lua {
         }
     }
 
-    /// As [`Lua::bytes`], of an argument that must be a string or a number: or else raises.
+    /// Like [`Lua::bytes`], but raises an error unless the argument is a string or a number.
     pub fn check_bytes<'s>(self, index: c_int) -> &'s [u8] {
         let mut length = 0;
         // SAFETY: as in `bytes`.
@@ -272,7 +269,7 @@ impl Lua {
         }
     }
 
-    /// The text of a string up to its first zero. The string stays on the stack meanwhile.
+    /// A string up to its first NUL. It is valid while the value is on the stack.
     pub fn c_string<'s>(self, index: c_int) -> &'s CStr {
         let mut length = 0;
         // SAFETY: as in `bytes`; Lua ends each string with a zero.
@@ -284,7 +281,7 @@ impl Lua {
         }
     }
 
-    /// Raises where the argument is no table.
+    /// Raises an error unless the argument is a table.
     pub fn check_table(self, index: c_int) {
         // SAFETY: as for the functions above.
         unsafe { luaL_checktype(self.0, index, 5) }
@@ -306,7 +303,7 @@ impl Lua {
         unsafe { lua_error(self.0) }
     }
 
-    /// Raises a text, with the place of the running code before it.
+    /// Raises a message, prefixed with the current source location.
     pub fn fail(self, text: &str) -> ! {
         self.push_where(1);
         self.push_bytes(text.as_bytes());
@@ -314,7 +311,7 @@ impl Lua {
         self.raise()
     }
 
-    /// As [`Lua::fail`], for a text made for the occasion.
+    /// Like [`Lua::fail`], for an owned message, which is dropped before raising.
     pub fn fail_with(self, text: String) -> ! {
         self.push_where(1);
         self.push_bytes(text.as_bytes());
@@ -349,7 +346,7 @@ impl Lua {
         kilobytes as usize * 1024 + rest as usize
     }
 
-    /// Compiles a text. The function, or the error's text, is then on top of the stack.
+    /// Compiles source code, and pushes the function or the error message.
     pub fn load(self, source: &[u8], name: &CStr) -> bool {
         let mut rest = source;
         // SAFETY: as for the functions above; `rest` outlives the call.
@@ -365,7 +362,7 @@ impl Lua {
             data: *mut c_void,
         ) -> c_int {
             if length > 0 {
-                // SAFETY: Lua passes so many bytes, and the vector that `dump` gave it.
+                // SAFETY: Lua passes `length` valid bytes, and the vector that `dump` gave it.
                 unsafe {
                     (*data.cast::<Vec<u8>>())
                         .extend_from_slice(std::slice::from_raw_parts(bytes, length))
@@ -379,13 +376,13 @@ impl Lua {
         bytes
     }
 
-    /// Has `hook` called after every `instructions`, from now on.
+    /// Installs `hook` to be called every `instructions` instructions.
     pub fn set_hook(self, hook: extern "C-unwind" fn(Lua, *mut DebugInfo), instructions: c_int) {
         // SAFETY: as for the functions above.
         unsafe { lua_sethook(self.0, hook, HOOK_COUNT, instructions) };
     }
 
-    /// Where the running code is at a level of calls: 0 is the function that asks.
+    /// The source location at a call level, where 0 is the current function.
     pub fn debug_info(self, level: c_int) -> Option<DebugInfo> {
         // SAFETY: `lua_Debug` is numbers and pointers, which may be zero; `lua_getinfo` fills in what is
         // read.
@@ -401,29 +398,29 @@ impl Lua {
 }
 
 impl DebugInfo {
-    /// Whether it is in a function that is not written in Lua.
+    /// Whether the frame is a C function.
     pub fn is_native(&self) -> bool {
-        // SAFETY: `lua_getinfo` has set it to one of its words.
+        // SAFETY: `lua_getinfo` has set it to a static string.
         unsafe { CStr::from_ptr(self.what) == c"C" }
     }
 
-    /// The name of the source, `@` before it. It is there as long as the function is.
+    /// The source name, prefixed with `@`. It is valid while the function exists.
     pub fn source<'s>(&self) -> &'s [u8] {
         // SAFETY: as above.
         unsafe { CStr::from_ptr(self.source).to_bytes() }
     }
 }
 
-/// Something that nobody has caught: Lua would end the process.
+/// The panic payload for an error outside a protected call, on which stock Lua would exit the process.
 pub struct Unprotected;
 
 extern "C-unwind" fn unprotected(_: Lua) -> c_int {
     std::panic::resume_unwind(Box::new(Unprotected))
 }
 
-/// Gives a text in one piece: `data` points to what is left of it.
+/// A `lua_Reader` that returns the source in one piece. `data` points to the unread slice.
 unsafe extern "C" fn read(_: *mut State, data: *mut c_void, length: *mut usize) -> *const c_char {
-    // SAFETY: `load` calls this with its own slice, and Lua with room for a length.
+    // SAFETY: `load` passes its slice as `data`, and Lua passes a valid `length` pointer.
     unsafe {
         let rest = &mut *data.cast::<&[u8]>();
         let piece = std::mem::take(rest);

@@ -1,4 +1,4 @@
-//! What a script is given, and what it asks for.
+//! The interface between the Lua engine and the server: inputs, limits and callbacks.
 
 use crate::limits::{
     SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_REPLY_BYTES_MAX, SCRIPT_REPLY_BYTES_MIN,
@@ -8,17 +8,15 @@ use crate::resp::{Args, Error, Protocol, Reply};
 
 use super::version::Version;
 
-/// What a script asks of the server that runs it. Scripts that it runs itself are refused: a thread
-/// runs one at a time.
+/// The server callbacks of a script. They cannot run other scripts, because a thread runs one at a time.
 pub trait Server {
-    /// `redis.call` and `redis.pcall`: runs a command; its own error comes as [`Reply::Error`].
-    /// `protocol` is what `redis.setresp` said: a command whose reply differs in more than form
-    /// answers for it. The form is converted here.
+    /// `redis.call` and `redis.pcall`: runs a command, and returns its failure as [`Reply::Error`]. `protocol` is set
+    /// by `redis.setresp` and matters to commands whose reply structure depends on it. The engine converts the reply
+    /// types.
     fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static>;
 
-    /// Work that the last call took and its reply does not tell: elements that the command went through,
-    /// say. The same on all replicas. A script that calls such a command in a
-    /// loop ends by it.
+    /// Work of the last call that its reply size does not reflect, such as elements scanned. It must be equal on all
+    /// replicas. It stops a script that calls an expensive command in a loop.
     fn work(&mut self) -> u64 {
         0
     }
@@ -26,17 +24,17 @@ pub trait Server {
     /// `redis.acl_check_cmd`: whether the user may run this command.
     ///
     /// # Errors
-    /// Where there is no such command.
+    /// The command does not exist.
     fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error>;
 
     /// `redis.log`; level 0 to 3: debug, verbose, notice, warning.
     fn log(&mut self, level: u8, text: &[u8]);
 }
 
-/// What stops a script, the same on each replica.
+/// A script's resource limits, which are equal on all replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The engine version, which defines what work and memory are used.
+    /// The engine version, which defines how work and memory are counted.
     pub version: Version,
     pub work: u64,
     /// Bytes of Lua's memory, garbage included.
@@ -51,7 +49,7 @@ impl Limits {
         memory_bytes: 64 * 1024 * 1024,
     };
 
-    /// Bytes of the script's reply, and of the arguments of one call.
+    /// The size limit for the script's reply, and for the arguments of one call.
     pub(super) fn reply_bytes(&self) -> usize {
         let bytes = self.memory_bytes.saturating_mul(2);
         bytes.clamp(SCRIPT_REPLY_BYTES_MIN, SCRIPT_REPLY_BYTES_MAX)
@@ -68,23 +66,23 @@ impl Default for Limits {
     }
 }
 
-/// What one run gets.
+/// The input of one script run.
 #[derive(Debug, Clone, Copy)]
 pub struct Input<'i> {
     pub keys: &'i [&'i [u8]],
     pub args: &'i [&'i [u8]],
-    /// Of `math.random`.
+    /// The seed of `math.random`.
     pub seed: u64,
-    /// What the reply is written in: a few forms exist in RESP3 alone.
+    /// The protocol of the reply. Some reply types exist only in RESP3.
     pub protocol: Protocol,
     pub limits: Limits,
 }
 
-/// What a script (`#!lua flags=..`) or a function says of itself.
+/// The flags that a script (`#!lua flags=..`) or a function declares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags {
-    /// Whether there is a first line `#!lua`. Without it, a script may do what one could before
-    /// there were flags; a function always counts as having it.
+    /// Whether the first line is `#!lua`. A script without it has the behaviour that predates flags. Always true for a
+    /// function.
     pub has_shebang: bool,
     pub no_writes: bool,
     pub allow_oom: bool,
@@ -93,11 +91,11 @@ pub struct ScriptFlags {
     pub allow_cross_slot_keys: bool,
 }
 
-/// What `FUNCTION LOAD` learns of a library.
+/// A library's metadata, collected by `FUNCTION LOAD`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Library {
     pub name: String,
-    /// In the order of their names.
+    /// Sorted by name.
     pub functions: Vec<Function>,
 }
 

@@ -1,8 +1,7 @@
-//! Libraries of functions: what one registers while it loads.
+//! Loads function libraries and records the functions that they register.
 //!
-//! That is kept in Lua's memory, in tables on the stack of the library's image. A function that is
-//! called begins from that image: what an earlier call left in a library's variables is not there,
-//! unlike in Redis, where it differs from node to node.
+//! The registrations are tables on the stack of the library's image. Every call starts from that image, so it does not
+//! see what earlier calls stored in the library's variables. In Redis it does, and that state differs between nodes.
 
 use crate::resp::Error;
 
@@ -12,11 +11,10 @@ use super::interface::{Function, Library, ScriptFlags};
 use super::shebang::{BAD_NAME, is_name};
 use super::{budget, redis, run};
 
-/// Where a library's tables are on the stack of its image, from `engine::stack::SCRIPT` on: the
-/// functions by their names, and what was said of them.
+/// Stack offsets of a library's tables from `engine::stack::SCRIPT`, which holds the functions by name.
 const DESCRIPTIONS: i32 = 1;
 const FLAGS: i32 = 2;
-/// Then the metatable by which functions find all globals when they run.
+/// The metatable that gives functions access to all globals at run time.
 const METATABLE: i32 = 3;
 
 const FLAG_NAMES: [&[u8]; 5] = [
@@ -34,7 +32,8 @@ pub fn push_tables(lua: Lua) {
     }
 }
 
-/// Puts on the stack the only globals that a library has while it loads. The tables lie on top of it.
+/// Pushes the restricted globals that a library has while it loads. The registration tables must be on top of the
+/// stack.
 pub fn push_loader(lua: Lua) {
     let tables = lua.top() - FLAGS;
     lua.new_table(0, 1);
@@ -59,7 +58,7 @@ extern "C-unwind" fn register(lua: Lua) -> i32 {
             "ERR redis.register_function can only be called on FUNCTION LOAD command",
         );
     }
-    // Name, callback, description and flags come to lie behind the arguments.
+    // Name, callback, description and flags are pushed after the arguments.
     let first = lua.top() + 1;
     match lua.top() {
         1 => read_named(lua, first),
@@ -74,7 +73,7 @@ extern "C-unwind" fn register(lua: Lua) -> i32 {
         raise(lua, BAD_NAME);
     }
     if lua.kind(first + 2) == Kind::Number {
-        // It becomes a string where it is.
+        // Converts the number to a string in place.
         lua.bytes(first + 2);
     }
     lua.push_value(first);
@@ -129,7 +128,7 @@ fn read_named(lua: Lua, first: i32) {
                 "ERR named argument key given to redis.register_function is not a string",
             );
         }
-        // A copy, since a number would become a string in the midst of the table's walk.
+        // Copy the key: converting a number to a string in place would break the traversal.
         lua.push_value(-2);
         let key = lua.bytes(-1).unwrap_or_default();
         let is = |name: &str| key.eq_ignore_ascii_case(name.as_bytes());
@@ -212,11 +211,10 @@ fn read_flags(lua: Lua) -> f64 {
     flags.into()
 }
 
-/// Runs a library's body on top of its image's stack, where `tables` begin. What it registered stays
-/// there.
+/// Runs a library's body. Its registrations stay in the tables that start at stack index `tables`.
 ///
 /// # Errors
-/// As Redis gives them.
+/// The library fails to compile or run, or registers nothing. The messages are Redis'.
 pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library, Error> {
     let top = lua.top();
     if !lua.load(body, c"@user_function") {
@@ -245,7 +243,7 @@ pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library,
     Ok(Library { name, functions })
 }
 
-/// What was registered, read without allocating in Lua.
+/// Reads the registered functions without allocating in Lua.
 fn read(lua: Lua, tables: i32) -> Vec<Function> {
     let mut functions = Vec::new();
     let top = lua.top();

@@ -1,12 +1,12 @@
-//! Lua 5.1 scripts: a function of what they are given, the same on every replica.
+//! Deterministic Lua 5.1 scripting: a script's result depends only on its inputs.
 //!
 //! Invariants
-//! - Equal inputs and equal answers of the [`Server`] give the same reply and the same calls, on
-//!   every machine of the same architecture, whatever ran before.
-//! - Each script ends: what it does is counted as work, and past its limit nothing goes on.
-//! - No script ends the process, takes more memory than its limit, or leaves anything behind.
+//! - Equal inputs and equal replies from the [`Server`] give the same reply and the same calls, on every machine of the
+//!   same architecture, whatever ran before.
+//! - Every script terminates: its work is metered, and it is stopped at the limit.
+//! - No script can crash the process, exceed its memory limit, or leave state for a later script.
 //!
-//! Not done here: what a command does, and where scripts and libraries are kept.
+//! Executing commands and storing scripts and libraries are outside this module.
 
 mod activity;
 mod arena;
@@ -56,17 +56,18 @@ fn base(version: Version, is_library: bool) -> Base {
     }
 }
 
-/// Checks the first line and the syntax of a script.
+/// Checks a script's shebang and syntax.
 ///
 /// # Errors
-/// As Redis gives them: `ERR Error compiling script (new function): user_script:1: ..`.
+/// Redis' messages, such as `ERR Error compiling script (new function): user_script:1: ..`.
 pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
     let (flags, body) = shebang::of_script(source)?;
     engine::with(|engine| engine.build_image(base(version, false), |lua| compile(lua, body)))?;
     Ok(flags)
 }
 
-/// Every command that a script can call. `None` if its code does not tell, or does not compile.
+/// Every command that a script can call. `None` if static analysis cannot determine them, or the script does not
+/// compile.
 pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
     let (_, body) = shebang::of_script(source).ok()?;
     let dump = |lua| compile(lua, body).map(|()| lua.dump());
@@ -74,8 +75,7 @@ pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
     call_sites::of(&bytecode::read(&dump)?)
 }
 
-/// Runs the body of an `EVAL`. `sha` is its SHA-1 in hexadecimal digits: by it the compiled script is
-/// kept, and errors name it.
+/// Runs the body of an `EVAL`. `sha` is its SHA-1 in hex, which is the cache key and the script's name in errors.
 pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server) -> Reply<'static> {
     let key = Key {
         base: base(input.limits.version, false),
@@ -87,10 +87,10 @@ pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server)
     reply.unwrap_or_else(Reply::Error)
 }
 
-/// Loads a library of functions: `#!lua name=mylib`, then what calls `redis.register_function`.
+/// Loads a function library: `#!lua name=mylib`, followed by code that calls `redis.register_function`.
 ///
 /// # Errors
-/// As Redis gives them.
+/// An invalid library, with Redis' messages.
 pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
     engine::with(|engine| {
         if let Some((known_version, known, loaded)) = &engine.last_loaded

@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack, as lua-cmsgpack 0.4 has it.
+//! `cmsgpack`: MessagePack, compatible with lua-cmsgpack 0.4.
 
 use super::budget;
 use super::buffer::Buffer;
@@ -18,10 +18,10 @@ pub const METADATA: [(&str, &str); 4] = [
     ("_DESCRIPTION", "MessagePack C implementation for Lua"),
 ];
 
-/// Tables within tables: what lies deeper is written as nil.
+/// Tables nested deeper than this are packed as nil.
 const PACK_DEPTH_MAX: i32 = 16;
 
-/// The same when reading, which is an error: less than the stack has room for.
+/// Deeper nesting is an error when unpacking, so that the stack cannot overflow.
 const UNPACK_DEPTH_MAX: i32 = 1000;
 
 extern "C-unwind" fn pack(lua: Lua) -> i32 {
@@ -38,7 +38,7 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
     1
 }
 
-/// Appends the value on top of the stack, and takes it from there.
+/// Pops the top value and appends its encoding.
 fn put(lua: Lua, out: &mut Buffer, depth: i32) {
     if lua.check_stack(10) == 0 {
         lua.fail("stack overflow (in function mp_encode_lua_type)");
@@ -71,7 +71,7 @@ fn put(lua: Lua, out: &mut Buffer, depth: i32) {
     lua.pop(1);
 }
 
-/// A length in 16 or 32 bits, with the byte that says so.
+/// Appends a 16-bit or 32-bit length after its type byte.
 fn put_length(out: &mut Buffer, length: usize, short: u8) {
     match u16::try_from(length) {
         Ok(length) => {
@@ -126,7 +126,7 @@ fn put_integer(out: &mut Buffer, number: i64) {
     out.put(&bytes[8 - length..]);
 }
 
-/// The length of the table on top of the stack, if its keys are those from 1 on without a hole.
+/// The length of the table on top of the stack, if its keys are exactly `1..=n`.
 fn array_length(lua: Lua) -> Option<i32> {
     let top = lua.top();
     let (mut count, mut max_index) = (0, 0.0);
@@ -179,8 +179,8 @@ extern "C-unwind" fn unpack_limit(lua: Lua) -> i32 {
     read(lua, limit, offset)
 }
 
-/// Reads values from `offset` on, at most `limit`; all of them where both are 0. Unless all were asked
-/// for, the first result is where to go on, or -1.
+/// Unpacks up to `limit` values from `offset`, or all if both are 0. In the first case the results start with the next
+/// offset, or -1 at the end.
 fn read(lua: Lua, limit: isize, offset: isize) -> i32 {
     let text = lua.check_bytes(1);
     lua.set_top(1);
@@ -237,13 +237,13 @@ impl<'t> Reader<'t> {
         Ok(taken)
     }
 
-    /// A whole number without a sign, of so many bytes.
+    /// Reads an unsigned integer of `length` bytes.
     fn unsigned(&mut self, length: usize) -> Read<u64> {
         let bytes = self.take(length)?.iter();
         Ok(bytes.fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
-    /// The same with a sign.
+    /// Reads a signed integer of `length` bytes.
     fn signed(&mut self, length: usize) -> Read<f64> {
         let unused = 64 - 8 * length as u32;
         Ok((((self.unsigned(length)? << unused) as i64) >> unused) as f64)
@@ -270,7 +270,7 @@ impl<'t> Reader<'t> {
             0xC2 | 0xC3 => lua.push_boolean(kind == 0xC3),
             0xCA => lua.push_number(f32::from_bits(self.unsigned(4)? as u32).into()),
             0xCB => lua.push_number(f64::from_bits(self.unsigned(8)?)),
-            // The largest come out below zero.
+            // Values above `i64::MAX` wrap to negative.
             0xCC..=0xCF => lua.push_number(self.unsigned(1 << (kind - 0xCC))? as i64 as f64),
             0xD0..=0xD3 => lua.push_number(self.signed(1 << (kind - 0xD0))?),
             0xD9..=0xDB => {

@@ -1,4 +1,4 @@
-//! Numbers as C reads, writes and cuts them.
+//! Number parsing, formatting and truncation with C's semantics.
 
 use std::ffi::c_char;
 
@@ -9,7 +9,7 @@ pub struct Text {
 }
 
 impl Text {
-    /// What `printf` makes of `%.14g`, for 14 digits.
+    /// Formats like `printf("%.*g", digits, number)`.
     pub fn new(number: f64, digits: i32) -> Text {
         let mut bytes = [0; 64];
         if digits == 14 && number.fract() == 0.0 && number.abs() < 1e14 && number != 0.0 {
@@ -33,8 +33,8 @@ impl Text {
     }
 }
 
-/// The number that a string of Lua's begins with at `at`, and where it ends there: hexadecimal ones,
-/// `inf` and `nan` as well.
+/// Parses a number at offset `at` of a Lua string with `strtod`, which also accepts hexadecimal, `inf` and `nan`.
+/// Returns the number and its end offset.
 pub fn read(text: &[u8], at: usize) -> Option<(f64, usize)> {
     debug_assert!(at <= text.len());
     let mut end = std::ptr::null_mut();
@@ -47,7 +47,7 @@ pub fn read(text: &[u8], at: usize) -> Option<(f64, usize)> {
     (read > 0).then_some((number, at + read))
 }
 
-/// As a processor of the x86 family turns a number into an `int`: what does not fit is the smallest.
+/// Truncates like a C cast to `int` on x86: an out-of-range value gives `i32::MIN`.
 pub fn truncate_i32(number: f64) -> i32 {
     match number > f64::from(i32::MIN) - 1.0 && number < f64::from(i32::MAX) + 1.0 {
         true => number as i32,
@@ -55,7 +55,7 @@ pub fn truncate_i32(number: f64) -> i32 {
     }
 }
 
-/// The same for 64 bits.
+/// Like [`truncate_i32`], for 64 bits.
 pub fn truncate_i64(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     match (-END..END).contains(&number) {
@@ -64,7 +64,7 @@ pub fn truncate_i64(number: f64) -> i64 {
     }
 }
 
-/// The same without a sign: what is too large is 0.
+/// Like [`truncate_i64`], but unsigned: a value that is too large gives 0.
 pub fn truncate_u64(number: f64) -> u64 {
     const END: f64 = 18_446_744_073_709_551_616.0;
     match number >= 0.0 {

@@ -1,16 +1,16 @@
-//! `struct`: numbers and strings as a format lays them out in bytes.
+//! `struct`: packs numbers and strings into bytes according to a format string.
 //!
 //! | letter | value |
 //! |---|---|
-//! | `b B h H l L` | whole numbers of 1, 2 and 8 bytes; a capital has no sign |
-//! | `T` | 8 bytes without a sign |
-//! | `i4 I4` | so many bytes, up to 32 |
-//! | `f d` | 4 and 8 bytes, with a fraction |
-//! | `c3` | so many bytes; `c0` takes as many as the number before it says |
-//! | `s` | up to a zero |
-//! | `x` | a byte that stands for nothing |
-//! | `< >` | from here on, the lowest or the highest byte of a number is first |
-//! | `!4` | from here on, numbers begin at multiples of their size, up to so many bytes |
+//! | `b B h H l L` | integers of 1, 2 and 8 bytes; upper case is unsigned |
+//! | `T` | an unsigned integer of 8 bytes |
+//! | `i4 I4` | an integer of the given size, up to 32 bytes |
+//! | `f d` | floats of 4 and 8 bytes |
+//! | `c3` | a fixed-length string; `c0` takes its length from the preceding number |
+//! | `s` | a NUL-terminated string |
+//! | `x` | a padding byte |
+//! | `< >` | switches to little-endian or big-endian |
+//! | `!4` | aligns subsequent numbers to their size, up to the given maximum |
 
 use super::buffer::Buffer;
 use super::ffi::{Function, Kind, Lua};
@@ -19,7 +19,6 @@ use super::pattern::until_zero;
 
 pub const FUNCTIONS: [(&str, Function); 3] = [("pack", pack), ("size", size), ("unpack", unpack)];
 
-/// Bytes of a whole number.
 const INTEGER_BYTES_MAX: usize = 32;
 
 struct Format<'f> {
@@ -29,7 +28,7 @@ struct Format<'f> {
     align: usize,
 }
 
-/// One letter, with its size, and how many bytes stand before it.
+/// One format letter, with its size and the alignment padding before it.
 struct Item {
     letter: u8,
     size: usize,
@@ -46,7 +45,7 @@ impl<'f> Format<'f> {
         }
     }
 
-    /// The number that stands here, or `default`.
+    /// Parses a number from the format, or returns `default` if there is none.
     fn number(&mut self, default: usize) -> usize {
         let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit());
         let (digits, rest) = self.rest.split_at(digits.count());
@@ -63,7 +62,7 @@ impl<'f> Format<'f> {
         }
     }
 
-    /// The next letter, for a value at `at`.
+    /// Parses the next item, aligned for byte offset `at`.
     fn next(&mut self, at: usize) -> Option<Item> {
         let (&letter, rest) = self.rest.split_first()?;
         self.rest = rest;
@@ -96,7 +95,7 @@ impl<'f> Format<'f> {
         })
     }
 
-    /// Follows a letter that stands for no value.
+    /// Applies an endianness or alignment option.
     fn control(&mut self, letter: u8) {
         match letter {
             b' ' => {}
@@ -118,7 +117,7 @@ impl<'f> Format<'f> {
         }
     }
 
-    /// Turns bytes of the format's order into those with the lowest first, and back.
+    /// Converts between the format's byte order and little-endian.
     fn order(&self, bytes: &mut [u8]) {
         if self.is_big_endian {
             bytes.reverse();
@@ -129,7 +128,7 @@ impl<'f> Format<'f> {
 extern "C-unwind" fn pack(lua: Lua) -> i32 {
     let mut format = Format::new(lua);
     let count = lua.top();
-    // Arguments that are missing are nil, and so refused by their number.
+    // A missing argument reads as this nil, so that the error names its position.
     lua.push_nil();
     let mut out = Buffer::new(lua);
     let mut index = 2;
@@ -180,7 +179,7 @@ extern "C-unwind" fn pack(lua: Lua) -> i32 {
     1
 }
 
-/// The argument, or the nil behind the last one.
+/// The numeric argument at `index`. Past the last argument it finds the nil and raises an error.
 fn check_number(lua: Lua, index: i32, count: i32) -> f64 {
     lua.check_number(index.min(count + 1))
 }
@@ -259,7 +258,7 @@ extern "C-unwind" fn unpack(lua: Lua) -> i32 {
     count + 1
 }
 
-/// A whole number of any size: beyond 8 bytes, the highest ones are lost.
+/// Decodes an integer of any size, keeping the low 8 bytes.
 fn decode_integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
     let join = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
     let number = match is_big_endian {

@@ -1,24 +1,24 @@
-//! Lua's patterns. The same matches as Lua 5.1's own, but each step is counted, and items within items
-//! have a depth: the stock matcher can take for ever, and can overflow the stack.
+//! Lua pattern matching. It matches like Lua 5.1, but charges each step and limits recursion, because the stock matcher
+//! can run indefinitely and overflow the stack.
 
 use super::budget;
 
-/// Captures of one pattern, as in Lua.
+/// The maximum number of captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
 
-/// Items that wait for what comes behind them, at most: as Lua has it since 5.2.
+/// The maximum recursion depth, as in Lua 5.2 and later.
 const DEPTH_MAX: usize = 200;
 
-/// Steps after which the ledger is looked at, and the work of each.
+/// Steps between two budget checks, and the work charged per step.
 const STEPS: u64 = 256;
 const STEP_WORK: u64 = 4;
 
-/// Why there is no answer.
+/// Why matching was aborted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MatchError {
     /// An error in the pattern.
     Malformed(&'static str),
-    /// The script has done all it may.
+    /// The script's work budget is exhausted.
     OutOfBudget,
 }
 
@@ -26,19 +26,19 @@ use MatchError::Malformed;
 
 type MatchResult = Result<Option<usize>, MatchError>;
 
-/// What a capture holds, as positions in the text.
+/// A capture, as positions in the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capture {
     Open(usize),
     Closed(usize, usize),
-    /// `()`: the place itself.
+    /// `()`: a position capture.
     Position(usize),
 }
 
 /// One search in a text.
 pub struct Matcher<'t> {
     text: &'t [u8],
-    /// Up to its first zero, where Lua's patterns end.
+    /// Truncated at the first NUL, as in Lua 5.1.
     pattern: &'t [u8],
     captures: [Capture; CAPTURES_MAX],
     count: usize,
@@ -58,7 +58,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Where the match ends that begins at `from`.
+    /// Returns the end of the match that starts at `from`.
     pub fn match_at(&mut self, from: usize) -> MatchResult {
         (self.count, self.depth) = (0, 0);
         let found = self.match_items(from, 0);
@@ -70,12 +70,12 @@ impl<'t> Matcher<'t> {
         &self.captures[..self.count]
     }
 
-    /// A byte of the pattern; 0 behind its end.
+    /// A byte of the pattern, or 0 past its end.
     fn item(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
-    /// A byte of the text; 0 behind its end.
+    /// A byte of the text, or 0 past its end.
     fn byte(&self, at: usize) -> u8 {
         self.text.get(at).copied().unwrap_or(0)
     }
@@ -92,7 +92,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// As [`Matcher::match_items`], for something that goes on when there is no match.
+    /// Calls [`Matcher::match_items`] one level deeper, for a caller that may backtrack.
     fn match_rest(&mut self, at: usize, item: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
             return Err(Malformed("pattern too complex"));
@@ -103,7 +103,7 @@ impl<'t> Matcher<'t> {
         found
     }
 
-    /// Where the match of the pattern from `item` on ends, with the text from `at` on.
+    /// Matches the pattern from `item` against the text from `at`, and returns the end of the match.
     fn match_items(&mut self, mut at: usize, mut item: usize) -> MatchResult {
         loop {
             self.step()?;
@@ -161,7 +161,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Where the single item ends that begins at `item`.
+    /// The end of the single-character class that starts at `item`.
     fn item_end(&mut self, item: usize) -> Result<usize, MatchError> {
         let mut at = item + 1;
         match self.item(item) {
@@ -190,7 +190,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// Whether the byte at `at` is one that the item means.
+    /// Whether the byte at `at` matches the item.
     fn is_match(&mut self, at: usize, item: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(at) else {
             return false;
@@ -257,7 +257,7 @@ impl<'t> Matcher<'t> {
         Ok(None)
     }
 
-    /// As many as there are, and fewer where the rest does not match.
+    /// Takes the longest repetition, and backtracks until the rest matches.
     fn match_greedy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut at = from;
         while self.is_match(at, item, end) {
@@ -275,7 +275,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    /// None, and more where the rest does not match.
+    /// Takes the shortest repetition after which the rest matches.
     fn match_lazy(&mut self, from: usize, item: usize, end: usize) -> MatchResult {
         let mut at = from;
         loop {
@@ -318,7 +318,7 @@ impl<'t> Matcher<'t> {
         Ok(found)
     }
 
-    /// `%1`: what a capture has matched, once more.
+    /// `%1`: matches the text of an earlier capture.
     fn backreference(&mut self, at: usize, digit: u8) -> MatchResult {
         let number = usize::from(digit).checked_sub(usize::from(b'1'));
         match number.and_then(|number| self.captures().get(number).copied()) {
@@ -333,12 +333,12 @@ impl<'t> Matcher<'t> {
     }
 }
 
-/// What C sees of a string.
+/// The bytes before the first NUL.
 pub fn until_zero(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
-/// `%a` and its like; a capital means all others, and anything else itself.
+/// Tests a class such as `%a`. Upper case negates it, and any other character matches itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

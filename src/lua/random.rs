@@ -1,11 +1,11 @@
-//! `math.random`: the generator that Redis has, so that a seed gives the numbers it gives there.
+//! `math.random`, with Redis' generator, so that a seed gives the same sequence.
 
 use super::ffi::{Function, Lua};
 use super::run;
 
 pub const FUNCTIONS: [(&str, Function); 2] = [("random", random), ("randomseed", seed)];
 
-/// A linear congruential generator over 48 bits, that of `drand48`; the upper 31 are a number.
+/// The 48-bit linear congruential generator of `drand48`. The upper 31 bits are scaled to `[0, 1)`.
 fn next_random(state: &mut u64) -> f64 {
     *state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1);
     let number = (*state >> 17) as u32;

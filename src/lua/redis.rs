@@ -9,13 +9,13 @@ use super::ffi::{Function, Kind, Lua};
 use super::run::{self, Run};
 use super::{activity, budget, reply};
 
-/// Work of a call, whatever it does: about what it takes to get there and back.
+/// The fixed work charged per call: roughly the dispatch overhead.
 const CALL_WORK: u64 = 500;
 
-/// A command may take far longer than it is charged for.
+/// Calls between two checks of the clock, since a command may take far longer than it is charged for.
 const CALLS_PER_TICK: u64 = 8;
 
-/// What scripts and functions have.
+/// The API available to both scripts and functions.
 pub const FUNCTIONS: [(&str, Function); 8] = [
     ("acl_check_cmd", may_call),
     ("call", call),
@@ -27,7 +27,7 @@ pub const FUNCTIONS: [(&str, Function); 8] = [
     ("status_reply", status_reply),
 ];
 
-/// What only scripts have: the debugger's, without a debugger, and a switch that is always on.
+/// The API available only to scripts: debugger stubs, and `replicate_commands`, which is always on.
 pub const FOR_SCRIPTS: [(&str, Function); 3] = [
     ("breakpoint", breakpoint),
     ("debug", debug),
@@ -49,7 +49,7 @@ const LEVELS: [(&str, f64); 4] = [
     ("LOG_WARNING", 3.0),
 ];
 
-/// Adds to the table on top of the stack what a library has even while it loads.
+/// Adds the API that is available while a library loads to the table on top of the stack.
 pub fn add_loading(lua: Lua) {
     super::setup::add(lua, &[("log", log)]);
     add_numbers(lua, &LEVELS);
@@ -59,7 +59,7 @@ pub fn add_loading(lua: Lua) {
     lua.set_field(-2, c"REDIS_VERSION");
 }
 
-/// The same, and the other constants.
+/// Like [`add_loading`], plus the replication constants.
 pub fn add_shared(lua: Lua) {
     add_loading(lua);
     add_numbers(lua, &CONSTANTS);
@@ -73,7 +73,7 @@ fn add_numbers(lua: Lua, numbers: &[(&str, f64)]) {
     }
 }
 
-/// The run, without which there is nothing to call.
+/// The current run. Raises an error if there is none.
 fn current<'r>(lua: Lua) -> &'r mut Run<'static> {
     match run::current() {
         Some(run) => run,
@@ -84,7 +84,7 @@ fn current<'r>(lua: Lua) -> &'r mut Run<'static> {
     }
 }
 
-/// Copies the arguments of a command into the run. Numbers have all their digits.
+/// Copies a command's arguments into the run. Numbers are formatted at full precision.
 fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
     run.arguments.clear();
     run.spans.clear();
@@ -132,7 +132,7 @@ fn put_number(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Runs the command, and puts its reply on the stack. Answers whether that is an error.
+/// Runs the command and pushes its reply. Returns whether the reply is an error.
 fn call_server(lua: Lua) -> bool {
     let run = current(lua);
     if let Err(text) = take_arguments(lua, run) {
@@ -225,7 +225,7 @@ extern "C-unwind" fn sha1_hex(lua: Lua) -> i32 {
         raise(lua, "ERR wrong number of arguments");
     }
     let bytes = lua.bytes(1).unwrap_or_default();
-    // A byte takes some 2 ns.
+    // About 2 ns per byte.
     budget::spend(bytes.len() as u64 / 2);
     let mut digits = [0; 40];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
@@ -270,7 +270,7 @@ extern "C-unwind" fn set_protocol(lua: Lua) -> i32 {
     0
 }
 
-/// All that a script writes goes to every node, whatever it says here.
+/// Only validates its argument: a script's writes always reach every node.
 extern "C-unwind" fn set_replication(lua: Lua) -> i32 {
     if lua.top() != 1 {
         raise(lua, "ERR redis.set_repl() requires one argument.");

@@ -1,4 +1,4 @@
-//! Replies to values and values to replies, by Redis' rules.
+//! Converts between replies and Lua values, by Redis' rules.
 
 use crate::limits::SCRIPT_REPLY_DEPTH_MAX;
 use crate::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
@@ -8,7 +8,7 @@ use super::ffi::{Kind, Lua};
 use super::interface::Input;
 use super::number::truncate_i64;
 
-/// Names of fields with a meaning. They lie on the stack of every image, so that a result is read
+/// Table fields with a special meaning. Their names are on the stack of every image, so that a result can be read
 /// without allocating.
 pub const FIELDS: [&str; 11] = [
     "err",
@@ -24,7 +24,7 @@ pub const FIELDS: [&str; 11] = [
     "line",
 ];
 
-/// Puts the value of a field on the stack, outside of any protected call.
+/// Pushes the value of a field. Safe outside a protected call.
 pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
     let number = FIELDS.iter().position(|field| *field == name);
     lua.push_value(stack::FIELDS + number.unwrap_or(0) as i32);
@@ -32,7 +32,7 @@ pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
     lua.kind(-1)
 }
 
-/// The reply that a script's result stands for. `script` is what `redis.setresp` said.
+/// Converts a script's result to a reply. `script` is the protocol set by `redis.setresp`.
 pub fn read(lua: Lua, index: i32, script: Protocol, input: &Input<'_>) -> Reply<'static> {
     let bytes_max = input.limits.reply_bytes();
     let mut reader = Reader {
@@ -59,7 +59,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Takes the value from the top of the stack. `None` where the reply has become too large.
+    /// Pops and converts the top value. `None` if the reply exceeds its size limit.
     fn take(&mut self, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
         let index = lua.top();
@@ -98,7 +98,7 @@ impl Reader {
 
     fn table(&mut self, index: i32, depth: usize) -> Option<Reply<'static>> {
         let lua = self.lua;
-        // Its own block of memory.
+        // Allocation overhead.
         self.count(64)?;
         if let Some(text) = self.text(index, "err") {
             self.count(text.len())?;
@@ -154,7 +154,7 @@ impl Reader {
         Reply::Raw(bytes.into())
     }
 
-    /// The keys of the table on top of the stack, and their values if asked for.
+    /// The keys of the table on top of the stack, each followed by its value if `with_values`.
     fn pairs(&mut self, depth: usize, with_values: bool) -> Option<Vec<Reply<'static>>> {
         let lua = self.lua;
         let table = lua.top();
@@ -198,7 +198,7 @@ fn encoded(kind: &[u8], text: &[u8]) -> Reply<'static> {
     Reply::Raw([kind, text, b"\r\n"].concat().into())
 }
 
-/// Puts the value of a command's reply on the stack, within a protected call.
+/// Pushes a command's reply as a Lua value. Must run in a protected call.
 pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
     if lua.check_stack(6) == 0 {
         lua.fail("stack overflow");
@@ -250,7 +250,7 @@ pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
     }
 }
 
-/// A table with one field.
+/// Pushes a table with one field.
 fn push_pair(lua: Lua, name: &str, push_value: impl FnOnce(Lua)) {
     lua.new_table(0, 1);
     lua.push_bytes(name.as_bytes());
@@ -273,8 +273,8 @@ fn push_verbatim(lua: Lua, format: &[u8], text: &[u8]) {
     });
 }
 
-/// A table of items, as large as one that has grown with them: `#` of a table with holes depends on it.
-/// Where some are nil, it has to grow.
+/// Pushes an array with the capacity that appending the items one by one would give, because `#` on a table with holes
+/// depends on it. If some items are nil, the table is really grown that way.
 pub fn push_items<I: ExactSizeIterator>(
     lua: Lua,
     items: I,
@@ -293,7 +293,7 @@ pub fn push_items<I: ExactSizeIterator>(
     }
 }
 
-/// The value of a reply that was encoded before. What is cut off or unknown is nil.
+/// Pushes an already encoded reply as a Lua value. Truncated or unknown input becomes nil.
 fn push_encoded(lua: Lua, rest: &mut &[u8]) {
     if rest.is_empty() || lua.check_stack(6) == 0 {
         return lua.push_nil();

@@ -1,4 +1,4 @@
-//! What belongs to the script that runs: where Lua's functions find its server.
+//! The state of the running script, through which Lua callbacks reach the server.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -7,31 +7,31 @@ use crate::resp::{Protocol, Reply, Span};
 
 use super::interface::{Input, Server};
 
-/// One run. It outlives whatever Lua raises, so that what functions allocate is dropped.
+/// One script run. It outlives any Lua error, so buffers that callbacks store here are dropped.
 pub struct Run<'r> {
     pub server: &'r mut dyn Server,
     pub input: &'r Input<'r>,
     /// The script's SHA-1, or the function's name.
     pub name: &'r str,
-    /// What `redis.setresp` said.
+    /// Set by `redis.setresp`.
     pub protocol: Protocol,
-    /// Of `math.random`.
+    /// The state of `math.random`.
     pub seed: u64,
-    /// Commands that it has called.
+    /// The number of commands called so far.
     pub calls: u64,
-    /// The arguments of the command that is called.
+    /// The arguments of the current call.
     pub arguments: Vec<u8>,
     pub spans: Vec<Span>,
-    /// The reply that is being turned into values.
+    /// The reply that is being converted to Lua values.
     pub reply: Reply<'static>,
 }
 
 thread_local! {
-    /// The run that Lua's functions work for.
+    /// This thread's current run.
     static CURRENT: Cell<Option<NonNull<Run<'static>>>> = const { Cell::new(None) };
 }
 
-/// Has `work` done with `run` as the one that Lua's functions find. The engine's lock is held.
+/// Runs `work` with `run` as the current run. The engine's lock must be held.
 pub fn enter<R>(run: &mut Run<'_>, work: impl FnOnce() -> R) -> R {
     struct Leave;
     impl Drop for Leave {
@@ -46,9 +46,9 @@ pub fn enter<R>(run: &mut Run<'_>, work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// The run that there is. `None` while a script is compiled or a library loads.
+/// The current run. `None` while a script is compiled or a library loads.
 ///
-/// A function of Lua takes it for a moment, and gives it up before it calls Lua.
+/// A callback must release the reference before it runs Lua code.
 pub fn current<'r>() -> Option<&'r mut Run<'static>> {
     // SAFETY: Lua's functions run within `enter`, on its thread, one at a time.
     unsafe { CURRENT.get().map(|mut run| run.as_mut()) }

@@ -1,4 +1,4 @@
-//! What a script finds: Lua's libraries without what could do harm, and Redis' own, all of it locked.
+//! Builds the sandbox: Lua's libraries without the unsafe functions, plus Redis' libraries, all read-only.
 
 use crate::resp::Error;
 
@@ -11,18 +11,17 @@ use super::{
     base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, strings,
 };
 
-/// Globals that scripts do not have: what reads files, writes to the terminal, or could have a function
-/// called while garbage is collected.
+/// These globals read files, write to the terminal, or could run code during garbage collection.
 const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
 
-/// Where the mark `quorate_locked` of `guard.h` lies in a table: `marked`, behind `next` and `tt`.
+/// The offset of a table's `marked` byte, after `next` and `tt`. It holds the `quorate_locked` bit of `guard.h`.
 const MARKED: usize = 9;
 const LOCKED: u8 = 0x80;
 
-/// Puts into an empty Lua what all scripts, or all libraries, begin with.
+/// Sets up an empty Lua state as the base for all scripts, or for all libraries.
 ///
 /// # Errors
-/// Where Lua refuses: this build is broken.
+/// Lua raised an error, which means that the build is broken.
 pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
     let set_up = match is_library {
         true => for_libraries,
@@ -38,13 +37,13 @@ pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
     }
 }
 
-/// Its results are what lies on the stack of each image (`engine::stack`).
+/// Sets up the script environment. Its results are the fixed stack of every image (`engine::stack`).
 extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.get_field(GLOBALS, c"redis");
     add(lua, &redis::FOR_SCRIPTS);
     lua.pop(1);
-    // Their places in the table are there before it is locked.
+    // Create their slots before the globals are locked.
     for name in [c"KEYS", c"ARGV"] {
         lua.new_table(0, 0);
         lua.set_field(GLOBALS, name);
@@ -57,8 +56,8 @@ extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
     lua.top()
 }
 
-/// While a library loads it has the means to register functions and no others. So the table of globals
-/// is an empty one, and what stands behind it changes.
+/// Sets up the library environment. A loading library may only register functions, so the globals are an empty table
+/// whose `__index` is swapped after loading.
 extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
     open_libraries(lua);
     lua.push_value(GLOBALS);
@@ -73,7 +72,7 @@ extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
     lua.push_value(GLOBALS);
     push_index(lua);
     lua.insert(-2);
-    // The metatable for later stays; that of now goes to the new globals.
+    // The run-time metatable stays on the stack; the load-time one is set on the new globals.
     lua.new_table(0, 0);
     lua.insert(-2);
     lua.set_metatable(-2);
@@ -82,7 +81,7 @@ extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
     lua.top()
 }
 
-/// Turns the table on top of the stack into a metatable that has it looked into.
+/// Replaces the table on top of the stack with a metatable that has it as `__index`.
 fn push_index(lua: Lua) {
     lock(lua);
     lua.new_table(0, 1);
@@ -91,7 +90,7 @@ fn push_index(lua: Lua) {
     set_locked(lua, -1, true);
 }
 
-/// The error handler, what begins a run, and the names of fields.
+/// Pushes the error handler, the function that prepares a run, and the field names.
 fn push_fixtures(lua: Lua, prepare: Function) {
     lua.check_stack(40);
     lua.push_function(errors::handler, 0);
@@ -156,7 +155,7 @@ fn open_libraries(lua: Lua) {
         lua.set_field(GLOBALS, name);
     }
 
-    // The metatable of strings is no field of anything.
+    // The string metatable is not reachable from the globals, so lock it separately.
     lua.push_bytes(b"");
     lua.get_metatable(-1);
     lock(lua);
@@ -181,7 +180,7 @@ pub fn add(lua: Lua, functions: &[(&str, Function)]) {
     }
 }
 
-/// Has the table on top of the stack raise where a name is not in it.
+/// Makes the table on top of the stack raise an error when a missing key is read.
 pub fn refuse_unknown(lua: Lua) {
     extern "C-unwind" fn refuse(lua: Lua) -> i32 {
         if lua.top() != 2 || lua.bytes(2).is_none() {
@@ -200,7 +199,7 @@ pub fn refuse_unknown(lua: Lua) {
     lua.set_metatable(-2);
 }
 
-/// Locks the table on top of the stack, and those within it.
+/// Makes the table on top of the stack read-only, recursively.
 fn lock(lua: Lua) {
     if lua.kind(-1) != Kind::Table || is_locked(lua, -1) {
         return;
@@ -225,13 +224,13 @@ fn mark(lua: Lua, table: i32) -> *mut u8 {
         .wrapping_add(MARKED)
 }
 
-/// Whether a table refuses to be changed. The value is one.
+/// Whether a table is read-only. The value at `table` must be a table.
 pub fn is_locked(lua: Lua, table: i32) -> bool {
-    // SAFETY: it is a table of Lua's, which has this byte there; see `guard.h`.
+    // SAFETY: the value is a Lua table, which has this byte at this offset; see `guard.h`.
     unsafe { *mark(lua, table) & LOCKED != 0 }
 }
 
-/// Locks a table, or opens it for a moment. The value is one.
+/// Sets or clears a table's read-only bit. The value at `table` must be a table.
 pub fn set_locked(lua: Lua, table: i32, locked: bool) {
     // SAFETY: as above.
     unsafe {

@@ -10,7 +10,7 @@ pub const BAD_NAME: &str = "ERR Library names can only contain letters, numbers,
                             must be at least one character long";
 
 impl ScriptFlags {
-    /// Sets the flag of this name. False where there is none.
+    /// Sets a flag by name. Returns false if the name is unknown.
     pub fn set(&mut self, name: &[u8]) -> bool {
         let flag = match name {
             b"no-writes" => &mut self.no_writes,
@@ -25,7 +25,7 @@ impl ScriptFlags {
     }
 }
 
-/// The first line, if it is one of these, and the rest with the line's end: lines keep their numbers.
+/// Splits off the shebang line's words. The body keeps the newline, so that line numbers stay correct.
 fn split(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
     if !source.starts_with(b"#!") {
         return None;
@@ -34,10 +34,10 @@ fn split(source: &[u8]) -> Option<(Option<Vec<String>>, &[u8])> {
     Some((words::split(&lossy(&source[..end])), &source[end..]))
 }
 
-/// What a script says of itself, and its body.
+/// Parses a script into its flags and its body.
 ///
 /// # Errors
-/// As Redis gives them.
+/// An invalid shebang, with Redis' messages.
 pub fn of_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
     let mut flags = ScriptFlags::default();
     if !source.starts_with(b"#!") {
@@ -75,7 +75,7 @@ pub fn of_script(source: &[u8]) -> Result<(ScriptFlags, &[u8]), Error> {
 /// A library's name and its body.
 ///
 /// # Errors
-/// As Redis gives them.
+/// A missing or invalid shebang, with Redis' messages.
 pub fn of_library(source: &[u8]) -> Result<(String, &[u8]), Error> {
     const INVALID: Error = Error::fixed("ERR Invalid library metadata");
     if !source.starts_with(b"#!") {

@@ -1,4 +1,4 @@
-//! Functions of `string` that are ours: the stock ones search without an end.
+//! Metered replacements for the `string` functions whose stock versions can run indefinitely.
 
 use memchr::memmem;
 
@@ -16,7 +16,7 @@ pub const FUNCTIONS: [(&str, Function); 6] = [
     ("rep", repeat),
 ];
 
-/// Bytes that make a text a pattern.
+/// The special characters of a pattern.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
 extern "C-unwind" fn find(lua: Lua) -> i32 {
@@ -38,7 +38,7 @@ fn search(lua: Lua, is_find: bool) -> i32 {
     if is_find && is_plain() {
         let found = memmem::find(&text[from..], pattern);
         budget::spend_search(found.unwrap_or(text.len() - from));
-        // The pattern was looked at byte by byte.
+        // Charge for scanning the pattern for special characters.
         budget::spend(pattern.len() as u64);
         match found {
             None => lua.push_nil(),
@@ -74,7 +74,7 @@ fn match_or_raise(lua: Lua, found: Result<Option<usize>, MatchError>) -> Option<
         Ok(end) => end,
         Err(MatchError::Malformed(text)) => lua.fail(text),
         Err(MatchError::OutOfBudget) => {
-            // Raises by itself.
+            // This API call raises the error, because the budget is exhausted.
             lua.push_nil();
             None
         }
@@ -128,7 +128,7 @@ extern "C-unwind" fn match_all(lua: Lua) -> i32 {
     1
 }
 
-/// The iterator of `gmatch`: its own values are text, pattern, and where to go on.
+/// The iterator of `gmatch`. Its upvalues are the text, the pattern and the next position.
 extern "C-unwind" fn match_next(lua: Lua) -> i32 {
     let text = lua.bytes(upvalue_index(1)).unwrap_or_default();
     let pattern = lua.bytes(upvalue_index(2)).unwrap_or_default();
@@ -136,7 +136,7 @@ extern "C-unwind" fn match_next(lua: Lua) -> i32 {
     let mut matcher = Matcher::new(text, pattern);
     for at in from..=text.len() {
         if let Some(end) = match_or_raise(lua, matcher.match_at(at)) {
-            // Behind an empty match it goes on with the next byte.
+            // After an empty match, continue at the next byte.
             lua.push_number((end + usize::from(end == at)) as f64);
             lua.replace(upvalue_index(3));
             return push_captures(lua, &matcher, text, Some((at, end)));
@@ -182,7 +182,7 @@ extern "C-unwind" fn replace(lua: Lua) -> i32 {
     2
 }
 
-/// Appends what stands for one match.
+/// Appends the replacement for one match.
 fn put_replacement(
     lua: Lua,
     out: &mut Buffer,
@@ -218,7 +218,7 @@ fn put_replacement(
     lua.pop(1);
 }
 
-/// A text in which `%0` to `%9` stand for captures.
+/// Appends a replacement string, expanding `%0` to `%9`.
 fn put_template(
     lua: Lua,
     out: &mut Buffer,

@@ -26,13 +26,13 @@ pub enum Version {
 pub(super) struct Costs {
     /// One instruction of the VM.
     pub instruction: u64,
-    /// Copying or comparing `n` bytes costs `n >> shift`: in the CPU's cache, and beyond it.
+    /// Copying or comparing `n` bytes costs `n >> shift`. The first shift is for sizes that fit the CPU cache.
     pub byte_shifts: [u32; 2],
-    /// A block of memory, which is also collected later.
+    /// One allocation, including its later collection.
     pub allocation: u64,
     /// A new coroutine, which may end before its instructions are counted.
     pub coroutine: u32,
-    /// A free range of pages that the allocator finds too short.
+    /// Skipping a free page range that is too short.
     pub hole: u64,
 }
 
@@ -56,7 +56,7 @@ impl Version {
         }
     }
 
-    /// Work of compiling a script or loading a library.
+    /// The work limit for compiling a script or loading a library.
     pub(super) fn compile_work_max(self) -> u64 {
         match self {
             Version::V1 => 200_000_000,

@@ -1,17 +1,17 @@
-//! What users were refused: `ACL LOG`.
+//! `ACL LOG`: failed authentications and ACL denials.
 
 use std::collections::VecDeque;
 
-/// Within how many ms a refusal that is like an earlier one only counts, as Redis.
+/// A denial is merged into a matching entry that is at most this old, as in Redis.
 const MERGE_WINDOW_MS: u64 = 60_000;
 
-/// Among how many of the newest such a one is looked for, as Redis.
+/// How many of the newest entries are searched for a match, as in Redis.
 const MERGE_SCAN_ENTRIES: usize = 10;
 
-/// Bytes that are kept of a key, a channel, or a name.
+/// Keys, channels and user names are truncated to this length.
 const OBJECT_BYTES_MAX: usize = 1024;
 
-/// Something that was refused, and how often.
+/// One denial, with its repeat count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclLogEntry {
     pub id: u64,
@@ -23,22 +23,22 @@ pub struct AclLogEntry {
     /// The command, key or channel.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
-    /// The last client that it happened to, as `CLIENT LIST` shows it.
+    /// The most recently denied client, formatted as in `CLIENT LIST`.
     pub client: String,
-    /// When it happened first and last, Unix ms.
+    /// The Unix times of the first and last occurrence.
     pub first_ms: u64,
     pub last_ms: u64,
 }
 
 impl AclLogEntry {
-    /// Whether both tell of one thing.
+    /// Whether both entries describe the same denial within the merge window.
     pub fn can_merge(&self, other: &AclLogEntry) -> bool {
         self.last_ms.abs_diff(other.last_ms) <= MERGE_WINDOW_MS
             && (self.reason, self.context) == (other.reason, other.context)
             && (&self.object, &self.user) == (&other.object, &other.user)
     }
 
-    /// Counts one that is like this.
+    /// Merges a matching entry into this one.
     pub fn merge(&mut self, other: AclLogEntry) {
         self.count += other.count;
         self.first_ms = self.first_ms.min(other.first_ms);
@@ -48,7 +48,7 @@ impl AclLogEntry {
     }
 }
 
-/// One core's refusals, bounded.
+/// One core's bounded ACL log.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AclLog {
     entries: VecDeque<AclLogEntry>,
@@ -56,7 +56,7 @@ pub struct AclLog {
 }
 
 impl AclLog {
-    /// Keeps a refusal, whose id is made of its number and `core` of `cores`; at most `len_max` stay.
+    /// Adds or merges an entry, and keeps the newest `len_max`. `core` and `cores` make its id unique across cores.
     pub fn push(&mut self, mut entry: AclLogEntry, core: usize, cores: usize, len_max: usize) {
         entry.object.truncate(OBJECT_BYTES_MAX);
         entry.user.truncate(OBJECT_BYTES_MAX);

@@ -1,24 +1,24 @@
-//! What is counted of each command.
+//! Per-command statistics.
 
 use super::histogram::Histogram;
 
-/// What one command did.
+/// The statistics of one command.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CommandStats {
-    /// Times that it was executed.
+    /// Number of executions.
     pub calls: u64,
-    /// Nanoseconds that the executions took.
+    /// Total execution time.
     pub ns: u64,
-    /// Times that it was refused before it was executed (arity, a state that forbids it).
+    /// Calls rejected before execution, for example for their arity or the node's state.
     pub rejected: u64,
-    /// Executions that answered with an error.
+    /// Executions that returned an error.
     pub failed: u64,
-    /// How long the executions took; there from the first one on.
+    /// The latency histogram, allocated at the first timed execution.
     pub latency: Option<Box<Histogram>>,
 }
 
 impl CommandStats {
-    /// Adds what another core counted of the same command.
+    /// Adds another core's statistics for the same command.
     pub fn merge(&mut self, other: &CommandStats) {
         self.calls += other.calls;
         self.ns = self.ns.saturating_add(other.ns);
@@ -41,7 +41,7 @@ pub struct CommandMetrics {
 }
 
 impl CommandMetrics {
-    /// Counts an execution, and its time where it was taken.
+    /// Counts an execution. If it was timed, `time` holds its nanoseconds and sampling weight.
     #[inline]
     pub fn record_call(&mut self, id: u16, failed: bool, time: Option<(u64, u64)>) {
         let stats = self.stats_mut(id);
@@ -56,13 +56,13 @@ impl CommandMetrics {
         }
     }
 
-    /// Counts one that was refused before it was executed.
+    /// Counts a call that was rejected before execution.
     #[inline]
     pub fn record_rejected(&mut self, id: u16) {
         self.stats_mut(id).rejected += 1;
     }
 
-    /// Counts what came as `id` as `other`.
+    /// Moves the statistics of `id` to `other`.
     pub fn rename(&mut self, id: u16, other: u16) {
         let stats = std::mem::take(self.stats_mut(id));
         self.stats_mut(other).merge(&stats);
@@ -82,7 +82,7 @@ impl CommandMetrics {
         self.by_id.resize_with(at + 1, CommandStats::default);
     }
 
-    /// Ids and statistics of the commands that came, in the order of the ids.
+    /// The ids and statistics of all commands that were called, in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &CommandStats)> {
         self.by_id
             .iter()
@@ -97,7 +97,7 @@ impl CommandMetrics {
         }
     }
 
-    /// Forgets latencies and keeps the counts (`LATENCY RESET`).
+    /// Clears the histograms and keeps the counts (`LATENCY RESET`).
     pub fn reset_latencies(&mut self) {
         for stats in &mut self.by_id {
             stats.latency = None;

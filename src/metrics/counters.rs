@@ -1,4 +1,4 @@
-//! What one core counts.
+//! Per-core counters.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ pub struct Counters {
     pub connections_received: u64,
     /// Refused for `maxclients` or protected mode.
     pub connections_rejected: u64,
-    /// Closed because they read too slowly (`client-output-buffer-limit`).
+    /// Clients closed for exceeding `client-output-buffer-limit`.
     pub output_limit_disconnections: u64,
-    /// Closed because too many of their requests had to wait (`client-query-buffer-limit`).
+    /// Clients closed for exceeding `client-query-buffer-limit`.
     pub query_limit_disconnections: u64,
-    /// Closed because all together took too much memory (`maxmemory-clients`).
+    /// Clients evicted because of `maxmemory-clients`.
     pub connections_evicted: u64,
     /// Subscribers that were closed because a message for them was dropped.
     pub subscribers_disconnected: u64,
@@ -37,17 +37,17 @@ pub struct Counters {
     pub socket_writes: u64,
     /// Messages from other cores, each of which carries a batch.
     pub core_messages: u64,
-    /// Keys that reads found, and did not.
+    /// Successful and failed key lookups by reads.
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
     pub keys_expired: u64,
-    /// Fields of hashes that were removed at their expiry.
+    /// Expired hash fields.
     pub fields_expired: u64,
     pub scripts_evicted: u64,
-    /// Keys that made room.
+    /// Keys evicted because of `maxmemory`.
     pub keys_evicted: u64,
     pub errors_replied: u64,
-    /// Wrong passwords, and what users may not do: commands, keys, channels.
+    /// Failed authentications, and ACL denials of commands, keys and channels.
     pub refused_logins: u64,
     pub refused_commands: u64,
     pub refused_keys: u64,
@@ -61,9 +61,9 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Adds what another core counted.
+    /// Adds another core's counters.
     pub fn merge(&mut self, other: &Counters) {
-        // Named one by one, so that a new field cannot be forgotten.
+        // Destructured exhaustively, so that a new field cannot be missed.
         let Counters {
             connections_received,
             connections_rejected,
@@ -125,16 +125,16 @@ impl Counters {
     }
 }
 
-/// Error replies by their code word (`ERR`, `WRONGTYPE` ..).
+/// Counts of error replies by error code (`ERR`, `WRONGTYPE` ..).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ErrorCounts(BTreeMap<String, u64>);
 
-/// An error code ends within so many bytes, as in Redis.
+/// An error code must end within this many bytes, as in Redis.
 const CODE_BYTES_MAX: usize = 32;
 
 impl ErrorCounts {
-    /// Counts an error reply by its text (without the leading `-`): its first word, or `ERR` where that is
-    /// no code. A script chooses the word, which becomes part of a field's name in `INFO`.
+    /// Counts an error reply, given without the leading `-`, under its first word, or under `ERR` if it has no code.
+    /// The code is sanitized, because a script can choose it and it becomes part of an `INFO` field name.
     pub fn record(&mut self, text: &str) {
         // The client sees line breaks as spaces.
         let end = text
@@ -157,7 +157,7 @@ impl ErrorCounts {
         }
     }
 
-    /// Code words and counts, by word.
+    /// Error codes and their counts, sorted by code.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(code, count)| (code.as_str(), *count))
     }
@@ -169,7 +169,7 @@ impl ErrorCounts {
     }
 }
 
-/// All that one core counts and measures. Owned by it; others get copies.
+/// All metrics of one core. The core owns them, and other cores get copies.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CoreMetrics {
     pub counters: Counters,
@@ -180,19 +180,18 @@ pub struct CoreMetrics {
     pub acl_log: AclLog,
     pub iteration: IterationBudget,
     pub events: LatencyEvents,
-    /// Short commands, for [`Timing`].
+    /// The number of short commands, from which [`Timing`] samples.
     sampled: u32,
 }
 
 impl CoreMetrics {
-    /// Begins to time a command, if it is to be timed.
+    /// Starts timing a command, unless it is short and not sampled.
     #[inline]
     pub fn time(&mut self, short: bool) -> Timing {
         Timing::start(short, &mut self.sampled)
     }
 
-    /// Counts a command that ran, with its error if it failed. Answers the microseconds that it
-    /// took, where they were taken.
+    /// Counts an executed command, and its error if it failed. Returns its duration in microseconds if it was timed.
     #[inline]
     pub fn record_call(&mut self, id: u16, timing: Timing, error: Option<&str>) -> Option<u64> {
         let time = timing.end();
@@ -207,15 +206,14 @@ impl CoreMetrics {
         })
     }
 
-    /// Counts a command that ran in pieces, which took `ns` together.
+    /// Counts a command that was split across shards and took `ns` in total.
     #[inline]
     pub fn record_split_call(&mut self, id: u16, ns: u64) {
         self.counters.commands_processed += 1;
         self.commands.record_call(id, false, Some((ns, 1)));
     }
 
-    /// Adds what another core counted. O(commands x places of a histogram): for `INFO`, not for a
-    /// hot path.
+    /// Adds another core's metrics. O(commands x histogram buckets), so not for a hot path.
     pub fn merge(&mut self, other: &CoreMetrics) {
         self.counters.merge(&other.counters);
         self.commands.merge(&other.commands);
@@ -231,8 +229,8 @@ impl CoreMetrics {
         self.errors.record(text);
     }
 
-    /// Counts something that a user was refused, and keeps it with at most `len_max` others: as core
-    /// `place.0` of `place.1`.
+    /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries. `core_and_count` is this core's
+    /// index and the number of cores.
     #[cold]
     pub fn record_denial(
         &mut self,
@@ -251,9 +249,9 @@ impl CoreMetrics {
             .push(entry, core_and_count.0, core_and_count.1, len_max);
     }
 
-    /// Back to nothing (`CONFIG RESETSTAT`).
+    /// Resets the statistics (`CONFIG RESETSTAT`).
     pub fn reset(&mut self) {
-        // As in Redis these have commands of their own.
+        // As in Redis, these have separate reset commands.
         let (slow, events, acl_log) = (
             std::mem::take(&mut self.slow),
             std::mem::take(&mut self.events),

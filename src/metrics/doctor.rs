@@ -1,11 +1,10 @@
-//! `LATENCY DOCTOR`: where the time of a write goes, in words.
+//! `LATENCY DOCTOR`: a text report of write latency by stage.
 
 use std::fmt::Write;
 
 use super::stages::{Stage, Stages};
 
-/// A report for people: the stages with their latencies and their shares, and what the largest
-/// one usually means.
+/// Renders each stage's latency and share of the total, and the usual cause for the slowest stage.
 pub fn doctor(stages: &Stages) -> String {
     let sum_ns: u64 = stages.iter().map(|(_, stage)| stage.mean_ns()).sum();
     let Some((largest, _)) = stages

@@ -1,22 +1,22 @@
-//! The latency monitor: when something took as long as `latency-monitor-threshold`, and how long.
+//! The latency monitor: records events that reach `latency-monitor-threshold`.
 
 use std::collections::VecDeque;
 
 use crate::limits::LATENCY_SAMPLES_MAX;
 
-/// A command that may take long, and one that should not.
+/// The event names for ordinary commands and for commands flagged as fast.
 pub const COMMAND: &str = "command";
 pub const FAST_COMMAND: &str = "fast-command";
-/// Writing entries to the log, with its sync where one is waited for.
+/// The event name for log writes, including the fsync if one is awaited.
 pub const LOG_WRITE: &str = "aof-write";
 
-/// What the monitor keeps of one kind of event.
+/// The latency history of one event name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LatencyEvent {
     pub name: &'static str,
     /// Unix time in s and the longest latency of that second in ms, oldest first.
     pub samples: VecDeque<(u64, u64)>,
-    /// Longest ever, in ms.
+    /// The all-time maximum.
     pub ms_max: u64,
 }
 
@@ -25,7 +25,7 @@ pub struct LatencyEvent {
 pub struct LatencyEvents(Vec<LatencyEvent>);
 
 impl LatencyEvents {
-    /// Keeps that an event took `ms` in the second `time_s`.
+    /// Records that an event took `ms` during the second `time_s`.
     pub fn record(&mut self, name: &'static str, time_s: u64, ms: u64) {
         let at = self.0.iter().position(|event| event.name == name);
         let at = at.unwrap_or_else(|| {
@@ -50,7 +50,7 @@ impl LatencyEvents {
         }
     }
 
-    /// Adds what another core kept.
+    /// Adds another core's samples.
     pub fn merge(&mut self, other: &LatencyEvents) {
         for event in &other.0 {
             for (time_s, ms) in &event.samples {
@@ -66,7 +66,7 @@ impl LatencyEvents {
         self.0.iter()
     }
 
-    /// Forgets the events that `is_selected` selects. Answers their names.
+    /// Removes the selected events and returns their names.
     pub fn remove_if(&mut self, is_selected: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let removed = self.0.extract_if(.., |event| is_selected(event.name));
         removed.map(|event| event.name).collect()

@@ -1,6 +1,5 @@
-//! The same as `INFO` for Prometheus: in its text format, with the names that `redis_exporter` gives, so that
-//! dashboards and alerts made for Redis work unchanged. What only this server has begins with `quorate_`, where
-//! etcd has the same with etcd's words.
+//! The data of `INFO` in Prometheus' text format. Metric names match `redis_exporter`, so that dashboards and alerts
+//! for Redis work unchanged. Other metrics start with `quorate_`, and use etcd's names where it has an equivalent.
 
 use std::fmt::{Display, Write};
 
@@ -16,7 +15,7 @@ const BOUNDS: std::ops::RangeInclusive<u32> = 10..=34;
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
 
-/// A value without labels: its name behind `redis_`, its kind, what it is, and where it comes from.
+/// A metric without labels: its name without the prefix, its type, its help text and its getter.
 type ScalarMetric = (
     &'static str,
     &'static str,
@@ -69,7 +68,7 @@ const REDIS: &[ScalarMetric] = &[
     ("cluster_slots_pfail", GAUGE, "Slots in PFAIL state; always 0.", |_| 0.0),
 ];
 
-/// The same behind `quorate_raft_`, as etcd's behind `etcd_server_`.
+/// The metrics prefixed with `quorate_raft_`, named after etcd's `etcd_server_` metrics.
 #[rustfmt::skip]
 const RAFT: &[ScalarMetric] = &[
     ("has_leader", GAUGE, "Whether a leader is known and reachable.", |one| flag(!text(&one.raft, "raft_leader_address").is_empty())),
@@ -101,7 +100,7 @@ fn fragmentation(snapshot: &Snapshot) -> f64 {
     memory.rss_bytes as f64 / used as f64
 }
 
-/// A section's field; empty where it is not there.
+/// The value of a section's field; empty if it is missing.
 fn text<'f>(fields: &'f Fields, name: &str) -> &'f str {
     let found = fields.iter().find(|(other, _)| other == name);
     found.map_or("", |(_, value)| value)
@@ -147,7 +146,7 @@ fn slots_served(snapshot: &Snapshot) -> f64 {
     group_lines(&snapshot.cluster).fold(0.0, served)
 }
 
-/// Everything that is known of a node, in Prometheus' text format.
+/// Renders all metrics in Prometheus' text format.
 pub fn exposition(snapshot: &Snapshot) -> String {
     let mut page = Page(String::new());
     for (prefix, values) in [("redis_", REDIS), ("quorate_raft_", RAFT)] {
@@ -233,7 +232,7 @@ fn instance(page: &mut Page, snapshot: &Snapshot) {
     }
 }
 
-/// The source that the cluster follows. Only the leader knows the state of the link.
+/// Metrics of the `REPLICAOF` source. Only the leader knows the state of the link.
 fn source(page: &mut Page, replication: &Fields) {
     let mut gauge = |name: &str, help: &str, value: f64| {
         let name = format!("quorate_source_{name}");
@@ -311,7 +310,7 @@ fn members(page: &mut Page, raft: &Fields) {
     );
 }
 
-/// Every node reports all groups, as it has last heard of them.
+/// Every node reports the last known state of all groups.
 fn groups(page: &mut Page, cluster: &Fields) {
     #[rustfmt::skip]
     let plain = [
@@ -361,7 +360,7 @@ fn disk(page: &mut Page, snapshot: &Snapshot) {
         "Whether writes to the log have stalled.",
         persistence.is_disk_stalled.into(),
     );
-    // Not in the snapshot, so that a plain `INFO` does not ask for it.
+    // Not part of the snapshot, so that a plain `INFO` avoids the system call.
     if let Ok(disk::Capacity { available, total }) = disk::capacity(&snapshot.server.dir) {
         gauge(
             "available_bytes",
@@ -489,7 +488,7 @@ fn durations(page: &mut Page, snapshot: &Snapshot) {
 
 type Labels<'l> = &'l [(&'l str, &'l str)];
 
-/// The text as it grows. Writing to a string cannot fail.
+/// The output buffer. Writing to a string cannot fail.
 struct Page(String);
 
 impl Page {

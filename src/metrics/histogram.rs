@@ -5,11 +5,11 @@ use std::fmt;
 
 use hdrhistogram::Histogram as Counts;
 
-/// Longer durations (137 s) are counted as this, which bounds the memory: 32 KiB. Where none is above
-/// 1 ms it takes 14.
+/// Longer durations are clamped to this (137 s), which bounds a histogram at 32 KiB. With no duration above 1 ms, it
+/// takes 14 KiB.
 const NS_MAX: u64 = (1 << 37) - 1;
 
-/// Counts of nanoseconds.
+/// A histogram of durations in nanoseconds.
 #[derive(Clone, PartialEq)]
 pub struct Histogram {
     counts: Counts<u64>,
@@ -43,7 +43,7 @@ impl Histogram {
         self.max_ns = self.max_ns.max(ns);
     }
 
-    /// Adds what another one counted. O(places).
+    /// Adds another histogram's counts. O(buckets).
     pub fn merge(&mut self, other: &Histogram) {
         let added = self.counts.add(&other.counts);
         debug_assert!(added.is_ok(), "it grows with what it counts");
@@ -55,34 +55,32 @@ impl Histogram {
         *self = Histogram::default();
     }
 
-    /// Durations counted.
+    /// The number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.len()
     }
 
-    /// Nanoseconds of all together.
     pub fn sum_ns(&self) -> u64 {
         self.sum_ns
     }
 
-    /// Nanoseconds of the longest.
     pub fn max_ns(&self) -> u64 {
         self.max_ns
     }
 
-    /// Nanoseconds on average; 0 when nothing was counted.
+    /// The mean duration; 0 if the histogram is empty.
     pub fn mean_ns(&self) -> u64 {
         self.sum_ns.checked_div(self.count()).unwrap_or(0)
     }
 
-    /// Nanoseconds that `quantile` of the durations (0.0 to 1.0) do not exceed, at most 1 % above the
-    /// true value; 0 when nothing was counted. O(places).
+    /// The duration at `quantile` (0.0 to 1.0), at most 1 % above the true value; 0 if the histogram is empty.
+    /// O(buckets).
     pub fn quantile_ns(&self, quantile: f64) -> u64 {
         self.counts.value_at_quantile(quantile).min(self.max_ns)
     }
 
-    /// How many durations lie below 1024, 2048, 4096 .. nanoseconds: the bound and the count up to
-    /// it, for the bounds that more durations lie below than below the one before. O(places).
+    /// Cumulative `(bound, count)` pairs for the bounds 1024, 2048, 4096 .. ns. Bounds at which the count does not rise
+    /// are omitted. O(buckets).
     pub fn cumulative(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;

@@ -11,7 +11,7 @@ use super::sections::{
 };
 use super::snapshot::Snapshot;
 
-/// A section: its name in a request, its heading, whether `INFO` alone shows it, its lines.
+/// A section's argument name, its heading, whether it is a default section, and its renderer.
 type Section = (&'static str, &'static str, bool, fn(&Snapshot, &mut Lines));
 
 const SECTIONS: &[Section] = &[
@@ -32,11 +32,10 @@ const SECTIONS: &[Section] = &[
     ("keyspace", "Keyspace", true, keyspace),
 ];
 
-/// The text of `INFO` for the sections named, in any case; none is `default`. `all` and
-/// `everything` are all there are (Redis leaves modules out of `all`; so is it here). Unknown
-/// names show nothing.
+/// Renders `INFO` for the case-insensitive section names; no name means `default`. `everything` selects all sections,
+/// and `all` omits only the modules, as in Redis. Unknown names are ignored.
 ///
-/// `prometheus`, which stands alone, is all of it for that.
+/// `prometheus` as the only name selects Prometheus' text format instead.
 pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
     if let [name] = sections
         && name.as_ref().eq_ignore_ascii_case("prometheus")
@@ -90,13 +89,13 @@ impl Lines {
         self
     }
 
-    /// Bytes, and once more for people.
+    /// Adds a byte count and its `_human` variant.
     pub fn add_bytes(&mut self, name: &str, bytes: u64) -> &mut Self {
         self.add(name, bytes);
         self.add(&format!("{name}_human"), human(bytes))
     }
 
-    /// Fields of Redis that count what there is none of here.
+    /// Adds Redis fields that are always 0 in this server.
     pub fn add_zeros(&mut self, names: &[&str]) -> &mut Self {
         names.iter().fold(self, |lines, name| lines.add(name, 0))
     }
@@ -106,7 +105,7 @@ impl Lines {
     }
 }
 
-/// Bytes as Redis writes them for people: `512B`, `1.50K`, `2.00M`.
+/// Formats a size in Redis' human-readable form: `512B`, `1.50K`, `2.00M`.
 fn human(bytes: u64) -> String {
     let mut value = bytes as f64;
     if bytes < 1024 {

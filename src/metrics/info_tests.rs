@@ -76,7 +76,7 @@ fn every_line_is_a_heading_a_field_or_empty() {
         let (name, _) = line.split_once(':').unwrap_or_else(|| panic!("{line}"));
         assert!(names.insert(name.to_string()), "{name} twice");
     }
-    // What redis-benchmark, redis-py, exporters and `redis-cli --stat` look for.
+    // The fields that redis-benchmark, redis-py, exporters and `redis-cli --stat` read.
     for name in [
         "redis_version",
         "redis_mode",

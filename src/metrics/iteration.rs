@@ -1,30 +1,29 @@
-//! How much time a core has spent on commands in its present turn.
+//! The time budget of one event-loop iteration.
 //!
-//! A turn's commands take [`ITERATION_BUDGET_NS`] at most, so that nobody waits long for somebody else's
-//! work. What is left of them, from connections, other cores or the log, runs in the next turn, in the
-//! order it came. A single long command is not cut.
+//! Commands may use [`ITERATION_BUDGET_NS`] per iteration, so that no client waits long for another's work. The
+//! remaining commands, from connections, other cores or the log, run in order in the next iteration. A single long
+//! command is not interrupted.
 
 use std::time::Instant;
 
 use crate::limits::{ITERATION_BUDGET_NS, REPLY_BYTES_PER_US};
 
-/// The time of the commands that ran in the present turn, as far as it was taken.
+/// The measured or estimated command time of the current iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IterationBudget {
     spent_ns: u64,
-    /// When its first entry had been applied, until the replies left.
+    /// When the first entry was applied whose replies are not sent yet.
     applied: Option<Instant>,
 }
 
 impl IterationBudget {
-    /// A new turn begins.
+    /// Starts a new iteration.
     #[inline]
     pub fn reset(&mut self) {
         self.spent_ns = 0;
     }
 
-    /// Commands took so long. In a simulation each that is timed takes the same, so that a seed is
-    /// a run.
+    /// Charges measured command time. The simulator charges a constant, so that runs are deterministic.
     #[inline]
     pub fn spend(&mut self, ns: u64) {
         let ns = match cfg!(feature = "sim") {
@@ -34,30 +33,30 @@ impl IterationBudget {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// Counts untimed work by an estimate.
+    /// Charges the estimated time of untimed work.
     #[inline]
     pub fn charge(&mut self, ns: u64) {
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// A reply of so many bytes was written.
+    /// Charges the estimated time for writing a reply.
     #[inline]
     pub fn charge_reply(&mut self, bytes: usize) {
         let ns = bytes as u64 * 1000 / REPLY_BYTES_PER_US;
         self.spent_ns = self.spent_ns.saturating_add(ns);
     }
 
-    /// An entry was applied.
+    /// Records that an entry was applied.
     pub fn record_applied(&mut self) {
         self.applied.get_or_insert_with(Instant::now);
     }
 
-    /// The replies leave. Answers when the first entry since the last call had been applied.
+    /// Called when replies are sent. Returns when the first entry since the last call was applied.
     pub fn take_applied(&mut self) -> Option<Instant> {
         self.applied.take()
     }
 
-    /// Whether further commands are left to the next turn.
+    /// Whether further commands must wait for the next iteration.
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         self.spent_ns >= ITERATION_BUDGET_NS

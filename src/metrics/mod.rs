@@ -1,10 +1,10 @@
-//! What a node counts and measures, and how `INFO` shows it.
+//! A node's metrics, and their rendering in `INFO`.
 //!
 //! Invariants
-//! - Each core owns its [`CoreMetrics`]: plain numbers, no atomics, no locks. Who wants to see
-//!   them asks the core by message and [merges](CoreMetrics::merge) the copies.
-//! - Memory is fixed: a histogram per command that was called, a bounded number of error codes.
-//! - `INFO` shows fields that are true; what Redis reports and this node has not is left out.
+//! - Each core owns its [`CoreMetrics`]: plain numbers, without atomics or locks. A reader requests copies by message
+//!   and [merges](CoreMetrics::merge) them.
+//! - Memory is bounded: one histogram per command that was called, and a limited number of error codes.
+//! - `INFO` reports only accurate values, and omits Redis fields that do not apply.
 //!
 //! Not done here: reading clocks, `/proc` or the Raft state (`node/` fills the [`Snapshot`]);
 //! `LATENCY`'s replies (`command/latency`).

@@ -1,4 +1,4 @@
-//! `instantaneous_ops_per_sec` and its like: a rate over the last few samples of a total.
+//! Rates such as `instantaneous_ops_per_sec`, computed over the recent samples of a counter.
 
 /// Samples that the rate is taken over, as Redis (`STATS_METRIC_SAMPLES`).
 const SAMPLES: usize = 16;
@@ -12,7 +12,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Takes a sample: the total so far. A time not later than the last sample's is left out.
+    /// Records the counter's current total. Ignored unless `now_ms` is later than the last sample.
     pub fn sample(&mut self, now_ms: u64, total: u64) {
         if self.count > 0 && now_ms <= self.at(self.count - 1).0 {
             return;
@@ -21,8 +21,8 @@ impl Rate {
         self.count += 1;
     }
 
-    /// The increase per second between the oldest sample kept and the newest; 0 before the second
-    /// one. A total that went back (`CONFIG RESETSTAT`) counts as no increase.
+    /// The increase per second between the oldest and newest retained samples. Returns 0 with fewer than two samples,
+    /// or if the total decreased (`CONFIG RESETSTAT`).
     pub fn per_second(&self) -> f64 {
         if self.count < 2 {
             return 0.0;

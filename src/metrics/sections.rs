@@ -1,10 +1,10 @@
 //! The lines of `INFO`'s sections.
 //!
-//! Redis' fields are here with their true values, 0 for what this server has none of. Left out is
-//! what would not be true:
-//! - how the C code was built and how its event loop, allocator and reply buffers do;
-//! - what its forked child copies, and how far it is: there is no child, and `Raft` has the stages;
-//! - estimates of its expiry cycle, and the LRU clock;
+//! Redis' fields have their true values, or 0 for features that this server lacks. Fields that would be inaccurate are
+//! omitted:
+//! - Redis' build, and statistics of its event loop, allocator and reply buffers;
+//! - copy-on-write size and progress of the forked child: there is none, and `Raft` reports the stages;
+//! - estimates of the expiry cycle, and the LRU clock;
 //! - traffic between nodes, which is not counted in bytes.
 
 use crate::compat::REDIS_VERSION;
@@ -13,7 +13,7 @@ use super::histogram::Histogram;
 use super::info::Lines;
 use super::snapshot::Snapshot;
 
-/// How often a core looks after what no request sets going.
+/// The frequency of a core's background tasks, reported as `hz`.
 const TICKS_PER_SECOND: u32 = 10;
 
 pub(super) fn server(snapshot: &Snapshot, lines: &mut Lines) {
@@ -68,7 +68,7 @@ pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
 
 pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
     let memory = &snapshot.memory;
-    // Without the allocator's word the dataset is what is known to be used.
+    // Without allocator statistics, fall back to the dataset size.
     let used = memory.used_bytes.max(memory.dataset_bytes);
     let overhead = used - memory.dataset_bytes;
     let peak = memory.used_bytes_peak.max(used);
@@ -87,7 +87,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
             "used_memory_dataset_perc",
             percent(memory.dataset_bytes, used - startup),
         )
-        // As Redis where the allocator says nothing of itself.
+        // Redis uses the same fallbacks when its allocator has no statistics.
         .add("allocator_allocated", used)
         .add("allocator_active", memory.rss_bytes)
         .add("allocator_resident", memory.rss_bytes)
@@ -106,7 +106,7 @@ pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
             memory.rss_bytes as i64 - used as i64,
         )
         .add("mem_log_entries", memory.log_bytes)
-        // What is kept for followers is that.
+        // The in-memory log cache serves as the replication backlog.
         .add("mem_replication_backlog", memory.log_bytes)
         .add("mem_total_replication_buffers", memory.log_bytes)
         .add("mem_clients_normal", memory.clients_bytes)
@@ -164,7 +164,7 @@ pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
         .flag("aof_enabled", true)
         .flag("aof_rewrite_in_progress", persistence.rewriting)
         .flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
-        // A checkpoint is what Redis' rewritten log is, too.
+        // A checkpoint also corresponds to an AOF rewrite.
         .add("aof_last_rewrite_time_sec", duration_s)
         .add("aof_current_rewrite_time_sec", running_s)
         .add(

@@ -9,15 +9,15 @@ pub struct SlowEntry {
     /// Unix time in s.
     pub time_s: u64,
     pub us: u64,
-    /// Name first; see [`SlowEntry::truncate_args`].
+    /// The command name and arguments, shortened by [`SlowEntry::truncate_args`].
     pub arguments: Vec<Vec<u8>>,
     pub address: String,
     pub name: Vec<u8>,
 }
 
 impl SlowEntry {
-    /// What is kept of a command's `count` words, of which `word` gives each: as Redis, the first of many, and
-    /// the begin of a long one. Copies no more than that.
+    /// Copies a command's `count` arguments, which `word` returns by index. As in Redis, too many or too long arguments
+    /// are truncated. Only the retained bytes are copied.
     pub fn truncate_args<'w>(
         count: usize,
         (arguments_max, bytes_max): (usize, usize),
@@ -50,7 +50,7 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
-    /// Keeps an entry; at most `len_max` stay.
+    /// Adds an entry, and keeps the newest `len_max`.
     pub fn push(&mut self, entry: SlowEntry, len_max: usize) {
         self.entries.push_front(entry);
         self.entries.truncate(len_max);

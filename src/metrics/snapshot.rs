@@ -1,4 +1,4 @@
-//! What `INFO` shows, as plain data. The node fills it.
+//! The plain data that `INFO` renders. The node fills it in.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use super::stages::Stages;
 /// Names and values of a section.
 pub type Fields = Vec<(String, String)>;
 
-/// A node at one moment. Times are Unix times, `_ms` in milliseconds.
+/// A snapshot of a node's state. Timestamps are Unix times.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     pub server: ServerInfo,
@@ -19,7 +19,7 @@ pub struct Snapshot {
     pub memory: MemoryInfo,
     pub persistence: PersistenceInfo,
     pub stats: StatsInfo,
-    /// What the section shows, made by the node.
+    /// Sections that the node has already formatted.
     pub replication: Fields,
     pub raft: Fields,
     pub cluster: Fields,
@@ -31,7 +31,7 @@ pub struct Snapshot {
     /// By name, `config|get` for subcommands.
     pub commands: Vec<(&'static str, CommandStats)>,
     pub stages: Stages,
-    /// How long heartbeats to other nodes took, there and back, by the nodes' ids.
+    /// Heartbeat round-trip times by node id.
     pub round_trips: Vec<(u64, Histogram)>,
     /// Whether writes can be acknowledged.
     pub has_quorum: bool,
@@ -42,13 +42,13 @@ pub struct Snapshot {
 
 #[derive(Debug, Clone, Default)]
 pub struct ServerInfo {
-    /// 40 hexadecimal digits, drawn at the start.
+    /// 40 random hexadecimal digits, generated at startup.
     pub run_id: String,
     pub process_id: u32,
     pub port: u16,
     /// Addresses listened on, comma-separated.
     pub bind: String,
-    /// Followers send clients to the leader: these have to know what a cluster is.
+    /// Followers redirect clients to the leader, so clients must be cluster-aware.
     pub redirects: bool,
     pub is_partitioned: bool,
     pub now_us: u64,
@@ -63,7 +63,7 @@ pub struct ServerInfo {
     /// The I/O backend in use: as `io-backend` names it, and as the kernel does.
     pub io_backend: &'static str,
     pub multiplexing_api: &'static str,
-    /// Executors with a shard each, and whether the Raft tasks have one of their own.
+    /// The number of executors with a shard, and whether Raft has a dedicated one.
     pub cores: usize,
     pub raft_core_dedicated: bool,
     pub durability: String,
@@ -77,7 +77,7 @@ impl ServerInfo {
     }
 }
 
-/// As which of Redis' kinds a node is to be taken that sends its clients elsewhere, or does not.
+/// The `redis_mode` of a node, which depends on whether it redirects clients.
 pub fn mode(redirects: bool) -> &'static str {
     if redirects { "cluster" } else { "standalone" }
 }
@@ -87,17 +87,17 @@ pub struct ClientsInfo {
     pub connected: usize,
     pub clients_max: usize,
     pub blocked: usize,
-    /// Keys that clients wait for, and clients that wait with a timeout.
+    /// Keys that clients are blocked on, and blocked clients that have a timeout.
     pub blocking_keys: usize,
     pub timeouts: usize,
     /// Clients that `WATCH`, and the distinct keys that they watch.
     pub watching: usize,
     pub watched_keys: usize,
-    /// Those that listen to channels.
+    /// Clients with pub/sub subscriptions.
     pub subscribed: usize,
-    /// Those that are told which keys change.
+    /// Clients with `CLIENT TRACKING` enabled.
     pub tracking: usize,
-    /// Largest input and output buffer of the clients that are there, in bytes.
+    /// The largest input and output buffers among connected clients.
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
 }
@@ -112,7 +112,7 @@ pub struct MemoryInfo {
     /// Resident set of the process.
     pub rss_bytes: u64,
     pub system_bytes: u64,
-    /// What was used when the node began.
+    /// Memory in use at startup.
     pub startup_bytes: u64,
     /// Bytes of requests and replies that connections hold.
     pub clients_bytes: u64,
@@ -120,15 +120,15 @@ pub struct MemoryInfo {
     pub log_bytes: u64,
     /// `maxmemory` of this node; 0: it has none.
     pub limit_bytes: u64,
-    /// The smallest of all voters', and whose it is.
+    /// The lowest `maxmemory` among the voters, and that node's id.
     pub effective_limit: (u64, u64),
     pub policy: &'static str,
-    /// The limit of a script's memory that is in force.
+    /// The effective memory limit of a script.
     pub script_limit_bytes: usize,
-    /// Scripts that EVALSHA finds, and the bytes of their bodies.
+    /// The number and total size of cached scripts.
     pub scripts: usize,
     pub scripts_bytes: usize,
-    /// Libraries of functions, their functions, and the bytes of their code.
+    /// The numbers of libraries and functions, and the total size of their code.
     pub libraries: usize,
     pub functions: usize,
     pub functions_bytes: usize,
@@ -140,21 +140,21 @@ pub struct PersistenceInfo {
     pub loading: bool,
     /// Log entries since the last checkpoint's.
     pub entries_since_checkpoint: u64,
-    /// Since when a checkpoint is being written.
+    /// The start time of the running checkpoint, if any.
     pub checkpoint_started_ms: Option<u64>,
-    /// It was asked for by `BGREWRITEAOF`.
+    /// The running checkpoint was requested by `BGREWRITEAOF`.
     pub rewriting: bool,
-    /// Another one follows it.
+    /// Another checkpoint is scheduled after the running one.
     pub checkpoint_scheduled: bool,
-    /// When the last one was complete; 0: none yet.
+    /// When the last checkpoint completed; 0 if there is none.
     pub checkpoint_last_ms: u64,
     pub checkpoint_last_duration_ms: Option<u64>,
     pub checkpoint_last_failed: bool,
-    /// Complete ones since the start.
+    /// Checkpoints completed since startup.
     pub checkpoints: u64,
     /// Bytes of the log on disk.
     pub log_bytes: u64,
-    /// Bytes of its end that are kept in memory.
+    /// Bytes of the log's tail that are cached in memory.
     pub log_recent_bytes: u64,
     /// `segment` or `fjall`.
     pub log_backend: &'static str,
@@ -162,23 +162,23 @@ pub struct PersistenceInfo {
     pub log_failure: Option<String>,
     /// No pending write of the log has completed for some seconds.
     pub is_disk_stalled: bool,
-    /// Where backups are made on a schedule.
+    /// Present if scheduled backups are configured.
     pub backup: Option<BackupInfo>,
 }
 
 /// Backups that a node makes on a schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupInfo {
-    /// One is being written.
+    /// A backup is being written.
     pub is_running: bool,
-    /// When the newest one in `backup-dir` was made, by any node, Unix ms; 0: none is known.
+    /// The Unix time of the newest backup in `backup-dir`, from any node; 0 if none is known.
     pub last_ms: u64,
     pub last_bytes: u64,
     /// Backups in `backup-dir` that are dated in the future.
     pub future_files: u64,
     /// `backup-every`.
     pub interval_s: u64,
-    /// What is in the way of the next one, or of removing older ones.
+    /// The error that prevents writing a backup or pruning old ones.
     pub error: Option<String>,
 }
 
@@ -188,9 +188,9 @@ pub struct StatsInfo {
     pub commands_per_second: f64,
     pub input_bytes_per_second: f64,
     pub output_bytes_per_second: f64,
-    /// Channels, patterns and shard channels that are listened to.
+    /// The numbers of channels, patterns and shard channels with subscribers.
     pub subscribed: [usize; 3],
-    /// Keys that clients which track have read, how many have read them, and prefixes that are followed.
+    /// The numbers of tracked keys, of their readers, and of tracked prefixes.
     pub tracked: [usize; 3],
 }
 
@@ -206,7 +206,7 @@ pub struct KeyspaceInfo {
     pub database: usize,
     pub keys: u64,
     pub expires: u64,
-    /// Average time to live of those that expire; 0 when it is not known.
+    /// The mean TTL of keys with an expiry; 0 if unknown.
     pub ttl_ms_mean: u64,
     /// Hashes with at least one field that expires.
     pub volatile_hashes: u64,

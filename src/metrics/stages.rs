@@ -1,4 +1,4 @@
-//! The microscope: where the time of a write goes.
+//! Write latency, broken down by stage.
 
 use std::time::Instant;
 
@@ -7,17 +7,17 @@ use super::histogram::Histogram;
 /// The stages of one write, in their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// From the request to the entry that carries it: waiting for the batch.
+    /// Waiting to be batched into a log entry.
     Queue,
-    /// Handing the entry to the log.
+    /// Submitting the entry to the log.
     Append,
-    /// From there until it is as durable as asked.
+    /// Waiting for the entry to reach the requested durability locally.
     Sync,
-    /// From there until a quorum has it.
+    /// Waiting for a quorum to have the entry.
     Commit,
-    /// From there until the shards have executed it.
+    /// Executing the entry on the shards.
     Apply,
-    /// From there until the reply is handed to the socket.
+    /// Delivering the reply to the socket.
     Reply,
 }
 
@@ -50,13 +50,13 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// Counts one passage of a stage.
+    /// Records one duration of a stage.
     #[inline]
     pub fn record(&mut self, stage: Stage, ns: u64) {
         self.stages[stage as usize].record(ns);
     }
 
-    /// As [`Stages::record`], for one that began then and ends now.
+    /// Records the time elapsed since `since`.
     pub fn record_since(&mut self, stage: Stage, since: Instant) {
         self.record(stage, since.elapsed().as_nanos() as u64);
     }

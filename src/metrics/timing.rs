@@ -1,23 +1,22 @@
-//! When a command's time is taken: reading the clock for each would cost more than many a command.
+//! Sampled command timing. Reading the clock for every command would cost more than many commands do.
 
 use std::time::Instant;
 
-/// Of the commands that take a short time for certain, one in this many is timed.
+/// One in this many short commands is timed.
 const SAMPLE: u32 = 16;
 
-/// What a command takes at most, in a microsecond: some, and so many bytes of its request. 100,000
-/// members of 10 bytes that `ZADD` adds take 50 to 100 ms.
+/// The worst-case model of a short command: a fixed time, plus a microsecond for every `BYTES_PER_US` of request. For
+/// example, `ZADD` of 100,000 members of 10 bytes takes 50 to 100 ms.
 const BASE_US: u64 = 100;
 const BYTES_PER_US: u64 = 10;
 
-/// Bytes of a request up to which a command that does little for each of them ends within `slow_us`
-/// for certain.
+/// The largest request for which a command with little work per byte is certain to finish within `slow_us`.
 #[inline]
 pub fn short_bytes_max(slow_us: u64) -> usize {
     slow_us.saturating_sub(BASE_US).saturating_mul(BYTES_PER_US) as usize
 }
 
-/// Whether, and for how many others, a command is timed.
+/// A command's start time if it is timed, and the number of commands that the sample represents.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
     since: Option<Instant>,
@@ -25,20 +24,19 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Of a command that is not timed.
+    /// An untimed command.
     pub const NONE: Timing = Timing {
         since: None,
         weight: 0,
     };
 
-    /// Of a command that is timed in any case.
+    /// Starts timing unconditionally.
     #[inline]
     pub fn now() -> Timing {
         Timing::start(false, &mut 0)
     }
 
-    /// The timing of the next command; `number` counts the short ones. Every command that may take
-    /// longer is timed.
+    /// Starts timing a command. Short commands are sampled, using the counter `number`; all others are always timed.
     #[inline]
     pub fn start(short: bool, number: &mut u32) -> Timing {
         if short {
@@ -54,7 +52,7 @@ impl Timing {
         }
     }
 
-    /// The same, begun now where the command was not to be timed and `takes_long` after all.
+    /// Starts timing now if the command was not sampled but turns out to be long.
     #[inline]
     pub fn or_now(self, takes_long: bool) -> Timing {
         match self.since {
@@ -66,7 +64,7 @@ impl Timing {
         }
     }
 
-    /// Nanoseconds that the command took and how many commands it stands for, where it was timed.
+    /// Returns the elapsed nanoseconds and the sampling weight, if the command was timed.
     #[inline]
     pub fn end(self) -> Option<(u64, u64)> {
         self.since

@@ -2,11 +2,11 @@
 //!
 //! | folder | what it does |
 //! |---|---|
-//! | `event_loop` | a core's iterations, from the start to the stop |
+//! | `event_loop` | a core's iterations, from startup to shutdown |
 //! | `request` | admits and routes a request, on its connection's core |
 //! | `core` | one core's state, and the messages between cores |
 //! | `order` | batches into log entries, entries into deliveries |
-//! | `raft_core` | what core 0 has besides: the Raft group, the log, checkpoints |
+//! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
 //! | `groups` | partitioning: splits, and commands for other groups |
 //! | `cluster` | bootstrap, membership, and calls between nodes |
 //!
@@ -18,8 +18,8 @@
 //! - Replies leave a connection in the order of its requests.
 //! - A read after a write of its connection travels with the batch, and runs after it. A write after a read on
 //!   another core waits for that read.
-//! - What a core has between its connections and the log, or a read index, is bounded in bytes; past the bound,
-//!   connections are not read.
+//! - The requests that a core holds while they wait for the log or a read index are bounded in bytes. At the bound, the
+//!   core stops reading from connections.
 //! - The sequencer delivers entries, and reads between entries, to all shards in one order.
 //!
 //! Not done here: sockets (`server`), in-process calls, consensus (`raft`).

@@ -13,10 +13,10 @@ pub trait Proposer {
     /// Index of the last entry that the group has appended to its log.
     fn last_index(&self) -> u64;
 
-    /// Hands over an entry, to be logged in this `term` or not at all; its end is told with `tag`.
+    /// Proposes an entry, to be logged in `term` or not at all. Its outcome is reported with `tag`.
     ///
     /// # Errors
-    /// It was not handed over.
+    /// If the proposal was not accepted.
     fn propose(&self, term: u64, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable>;
 }
 
@@ -31,19 +31,19 @@ pub struct RaftStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeStatus {
     pub raft: RaftStatus,
-    /// What this node has is no older than this, on the steady clock; 0 where it does not know.
+    /// The steady-clock time as of which this node's state is known to be current; 0 if unknown.
     pub fresh_as_of_ms: u64,
     pub degraded: Degradation,
     /// Where clients reach the leader, on a follower.
     pub leader: Option<Arc<str>>,
 }
 
-/// What is wrong on a node, and may refuse some commands.
+/// Conditions under which a node may reject some commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Degradation {
     /// On the leader: a voter cannot be reached.
     pub voters_missing: bool,
-    /// Nothing may be written that needs room.
+    /// Writes that need memory are rejected.
     pub is_memory_full: bool,
     /// The smallest `maxmemory` of all voters; 0: none has one.
     pub memory_limit_bytes: u64,
@@ -51,19 +51,19 @@ pub struct Degradation {
     pub clock_skew_ms: i64,
     /// This node does not vote, because a machine crash may have lost entries here.
     pub withholds_vote: bool,
-    /// There is no leader, and this node or a peer does so.
+    /// There is no leader, and this node or a peer withholds its vote.
     pub are_votes_withheld: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// The only member, with all that was ever acknowledged applied.
+    /// The only member, with every acknowledged entry applied.
     Standalone,
     Leader {
-        /// A quorum has answered lately.
+        /// A quorum has responded recently.
         has_quorum: bool,
     },
-    /// Another node leads, if this one knows it.
+    /// No leader is known or reachable.
     #[default]
     Leaderless,
     Follower {
@@ -73,11 +73,11 @@ pub enum RaftRole {
     Down,
 }
 
-/// What is new in a [`NodeStatus`].
+/// How an update changed a [`NodeStatus`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusChange {
     Unchanged,
-    /// That its state is fresher, and nothing else.
+    /// Only `fresh_as_of_ms` changed.
     FreshnessOnly,
     Changed,
 }
@@ -88,8 +88,8 @@ impl NodeStatus {
         self.raft.role != RaftRole::Standalone
     }
 
-    /// Takes over how the node stands now. Where it follows, `address_of` says where clients reach
-    /// a node: it is asked until it knows, since who leads may be known before its membership is.
+    /// Updates the status. On a follower, `address_of` looks up the leader's client address. It is retried until it
+    /// succeeds, because the leader's id may be known before its membership entry.
     pub fn update(
         &mut self,
         raft_status: RaftStatus,
@@ -131,8 +131,7 @@ impl RaftStatus {
 mod tests {
     use super::*;
 
-    /// Who leads a term may be known before where it is reached: the cores are told as soon as that
-    /// is, and no core keeps where the leader of an older term was.
+    /// The leader's id may be known before its address. The address of an earlier term's leader is never kept.
     #[test]
     fn leader_address_is_reported_once_known() {
         let mut status = NodeStatus::default();

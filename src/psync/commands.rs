@@ -37,7 +37,7 @@ impl SyncRequest {
     /// Parses `SYNC`, or `PSYNC id offset`, of the connection with this core and id.
     ///
     /// # Errors
-    /// The offset is no integer, or the connection cannot take a snapshot of unknown length.
+    /// The offset is not an integer, or the client has not announced `capa eof`.
     pub fn of(
         is_psync: bool,
         args: Args<'_>,
@@ -75,7 +75,7 @@ impl SyncRequest {
     }
 }
 
-/// `REPLCONF option value ..` of a connection, which is `replica` once it follows. `ACK` has no reply.
+/// Handles `REPLCONF option value ..`. `replica` is set once the connection has attached. `ACK` has no reply.
 pub fn replconf(
     session: &mut Session,
     replica: Option<&Replica>,
@@ -89,11 +89,10 @@ pub fn replconf(
     for at in (1..args.len()).step_by(2) {
         if args.is(at, "ack") {
             if let Some(replica) = replica {
-                // Who came by SYNC counts no offsets, and says -1.
+                // A replica that used `SYNC` has no offset and sends -1.
                 let offset = parse_int(args.get(at + 1)).and_then(|one| u64::try_from(one).ok());
                 replica.acknowledge(offset.unwrap_or(0), now_ms);
             }
-            // Nobody waits for an answer to that.
             return None;
         } else if args.is(at, "listening-port") {
             let port = parse_int(args.get(at + 1)).and_then(|port| u16::try_from(port).ok());
@@ -139,7 +138,7 @@ fn new_mark() -> Vec<u8> {
     mark
 }
 
-/// Puts replicas of Redis behind the members in the fields of `INFO replication`. Their offsets are log indexes too.
+/// Inserts Redis replicas after the members in `INFO replication`. Their offsets are log indexes too.
 pub fn put_replicas(fields: &mut Fields, replicas: &[ReplicaView]) {
     let found = fields
         .iter()

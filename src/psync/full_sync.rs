@@ -22,7 +22,7 @@ use super::{Losses, Replica};
 /// Why there is no snapshot during a partitioned bootstrap.
 pub const FORMING: &str = "the cluster is still forming its groups";
 
-/// Who gets a snapshot. The marks delimit the file on a connection.
+/// The recipient of a snapshot. On a connection, `mark` delimits the file.
 pub enum Destination {
     /// A client that sent `SYNC`.
     Client { mark: Vec<u8> },
@@ -32,7 +32,7 @@ pub enum Destination {
         mark: Vec<u8>,
         knows_offsets: bool,
     },
-    /// This node's backup thread. It alone gets users and settings.
+    /// This node's backup thread. Only backups include users and settings.
     Backup,
 }
 
@@ -41,7 +41,8 @@ pub struct Snapshot {
     destination: Destination,
     receiver: Receiver,
     has_functions: bool,
-    /// At the time of the request. The checkpoint's catalog, which is read after its keys, must agree.
+    /// The group's slots at the time of the request. The checkpoint's catalog, which is read after its keys, must
+    /// agree.
     slots: SlotRange,
 }
 
@@ -69,10 +70,10 @@ impl Snapshot {
         }
     }
 
-    /// Starts a thread that writes the newest checkpoint to `pipe`. If that fails, the feed ends inside the file.
+    /// Starts a thread that writes the newest checkpoint to `pipe`. If that fails, the file is truncated.
     ///
     /// # Errors
-    /// There is no checkpoint, or no thread.
+    /// There is no checkpoint, or the thread cannot be spawned.
     pub fn spawn(self, store: &Store, pipe: Arc<PipeWriter>) -> Result<(), String> {
         let walk = store.scan().ok_or("there is no checkpoint to read")?;
         let send = move || {
@@ -121,14 +122,14 @@ impl Snapshot {
             return Ok(());
         };
         if let Destination::Replica { replica, .. } = &self.destination {
-            // Before the end of the feed: the connection stays for what follows.
+            // Must precede the end of the pipe, so that the connection stays open for the command stream.
             replica.snapshot_sent(omitted);
         }
         pipe.put(mark);
         Ok(())
     }
 
-    /// Returns the number of omissions, or `None` if the receiver has gone.
+    /// Writes the RDB file. Returns the number of omissions, or `None` if the receiver has disconnected.
     fn write(&self, walk: CheckpointScan, pipe: &PipeWriter) -> Result<Option<u64>, Fatal> {
         let now_s = (clock::now_ms() / 1000).to_string();
         let slots = self.slots.to_string();
@@ -148,7 +149,7 @@ impl Snapshot {
             let mut reader = ChunkReader::new(&chunk).map_err(corrupt)?;
             while let Some((record, _)) = reader.next_record().map_err(corrupt)? {
                 match record {
-                    // A split has left it here.
+                    // Skip another group's key that remains after a split.
                     Record::Entry(entry)
                         if !has_all_slots && !self.slots.contains(slot_of(entry.key)) => {}
                     Record::Entry(entry) => self.write_entry(&entry, &mut writer, &mut losses)?,
@@ -230,7 +231,7 @@ impl Snapshot {
 fn metadata(catalog: &Catalog) -> Metadata {
     let (users, settings) = (users(catalog).iter(), catalog.settings());
     let users = users.map(|user| (user.name().to_vec(), user.rules()));
-    // After a rollback, the older release would report the others as left out.
+    // Omit settings newer than the cluster version: after a rollback, the older release would report them as skipped.
     let settings = settings.filter(|(name, _)| version_of_setting(name) <= catalog.version());
     let settings = settings.map(|(name, value)| (name.into(), value.into()));
     Metadata {

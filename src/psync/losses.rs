@@ -1,4 +1,5 @@
-//! What a receiver of a snapshot or of the command stream could not hold, for the log and for `INFO`.
+//! Counts the data omitted from a snapshot or command stream because the receiver cannot store it, for the log and
+//! `INFO`.
 
 use crate::rdb::Loss;
 
@@ -13,7 +14,7 @@ pub struct Losses {
 }
 
 impl Losses {
-    /// `receiver` names who misses it.
+    /// Records a loss. `receiver` is the recipient's name in the log message.
     pub fn add(&mut self, receiver: &str, loss: Loss, key: &[u8]) {
         self.count += 1;
         if !self.logged.contains(&loss) {

@@ -6,41 +6,41 @@ use crate::keyspace::Propagated;
 use crate::merge::{Batch, Merge};
 use crate::resp::{Args, Decoder, encode_command};
 
-/// How what says when a field of a hash expires begins. A Redis before 7.4 does not know it, and refuses all of a
-/// `MULTI` that it is in.
+/// The encoded prefix of `HPEXPIREAT`. Redis before 7.4 does not know it, and aborts any `MULTI` that contains it.
 pub(super) const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
 
-/// A command as it is sent, and its database.
+/// A database and an encoded command.
 type Command<'c> = (u8, &'c [u8]);
 
-/// What one shard has changed since it last told.
+/// One shard's changes since its last part.
 pub struct Part {
     pub shard: usize,
-    /// It has run the log up to this index: with this part, all that it changed until there is told.
+    /// The shard has applied the log up to this index, and has now sent all changes up to it.
     pub upto: u64,
     pub commands: Propagated,
 }
 
-/// What comes next for those who follow.
+/// The next piece of the replication stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Piece {
     pub bytes: Vec<u8>,
-    /// Behind it, they have the state at this log index.
+    /// After this piece, a replica has the state at this log index.
     pub index: u64,
-    /// A checkpoint begins with that state: whoever is sent it goes on here.
+    /// A checkpoint starts at `index`, so a replica that loads it continues after this piece.
     pub is_mark: bool,
 }
 
-/// Joins the parts. What waits here is what one shard has run and another has not, which is bounded as deliveries are.
+/// Merges the shards' parts. It buffers only what one shard has applied ahead of another, which the delivery limit
+/// bounds.
 pub(super) struct PartMerger {
     merge: Merge<Propagated>,
-    /// Up to this log index everything was handed on.
+    /// Everything up to this log index has been emitted.
     complete: u64,
-    /// Log indexes at which checkpoints begin, still to come.
+    /// Log indexes of checkpoints that the merge has not reached yet.
     marks: VecDeque<u64>,
-    /// The database that who follows has selected.
+    /// The database that the stream has selected.
     db: Option<u8>,
-    /// Before the first mark, shards may not have written everything down.
+    /// False before the first checkpoint, when shards may not have recorded all changes.
     has_started: bool,
 }
 
@@ -55,14 +55,14 @@ impl PartMerger {
         }
     }
 
-    /// Forgets what was told, but for how far each shard has run.
+    /// Discards the buffered changes and marks, but keeps each shard's progress.
     pub fn reset(&mut self) {
         self.merge.clear();
         self.marks.clear();
         (self.db, self.has_started) = (None, false);
     }
 
-    /// A checkpoint begins with the state at this log index, behind which nothing was delivered yet.
+    /// Records that a checkpoint starts at this log index. No later entry has been delivered yet.
     pub fn mark(&mut self, index: u64) -> Option<Piece> {
         if self.complete < index {
             self.marks.push_back(index);
@@ -73,7 +73,7 @@ impl PartMerger {
 
     /// The piece that ends where a checkpoint begins.
     fn mark_piece(&mut self, index: u64, bytes: Vec<u8>) -> Piece {
-        // Who begins there has selected nothing.
+        // A replica that starts here has no database selected.
         (self.db, self.has_started) = (None, true);
         self.complete = index;
         Piece {
@@ -83,7 +83,7 @@ impl PartMerger {
         }
     }
 
-    /// Takes a part, and answers with what is complete by it.
+    /// Adds a part, and returns the pieces that it completes.
     pub fn add(&mut self, part: Part) -> Vec<Piece> {
         self.merge.add(part.shard, part.upto, part.commands);
         let upto = self.merge.complete().unwrap_or(0);
@@ -107,7 +107,7 @@ impl PartMerger {
         pieces
     }
 
-    /// What is there up to a log index, as those who follow read it.
+    /// Drains the commands up to a log index, encoded as the replication stream.
     fn write(&mut self, upto: u64) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |mutation: &Propagated| match mutation.mutation_at(0) {
@@ -131,8 +131,8 @@ impl PartMerger {
     }
 }
 
-/// Appends the commands of one mutation so that nobody sees half of it; but when fields of hashes expire is told
-/// behind the rest. Where a later command needs one of these hashes as it is then, that comes behind both.
+/// Appends one mutation's commands as a transaction, with field expiry deferred until after it. If a later command
+/// touches such a hash, the transaction is split there, so that the expiry comes first.
 fn put_mutation<'c>(
     commands: impl Iterator<Item = Command<'c>>,
     selected: &mut Option<u8>,
@@ -162,7 +162,7 @@ fn put_mutation<'c>(
     put_each(deferred, selected, out);
 }
 
-/// Appends commands that are carried out as one.
+/// Appends commands, wrapped in `MULTI`/`EXEC` if there are several.
 fn put_transaction(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mut Vec<u8>) {
     if commands.len() < 2 {
         return put_each(commands.iter().copied(), selected, out);
@@ -171,11 +171,11 @@ fn put_transaction(commands: &[Command<'_>], selected: &mut Option<u8>, out: &mu
     put(&[b"MULTI"], out);
     put_each(commands.iter().copied(), selected, out);
     put(&[b"EXEC"], out);
-    // An old server that does not know one of them does none, `SELECT` neither.
+    // An old server aborts a transaction with an unknown command, including any `SELECT` in it.
     *selected = selected.filter(|db| Some(*db) == before);
 }
 
-/// Appends commands, each for its database.
+/// Appends commands, with a `SELECT` wherever the database changes.
 fn put_each<'c>(
     commands: impl IntoIterator<Item = Command<'c>>,
     selected: &mut Option<u8>,
@@ -190,7 +190,7 @@ fn put_each<'c>(
     }
 }
 
-/// Looks at the words of a command that was encoded here.
+/// Calls `inspect` with the arguments of a command that this node encoded.
 fn with_args<R>(command: &[u8], inspect: impl FnOnce(Args<'_>) -> R) -> R {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(command);
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    /// The words of a piece, with its index; in brackets where a checkpoint begins behind it.
+    /// Renders each piece's words and index, in parentheses if a checkpoint starts after it.
     fn render(pieces: Vec<Piece>) -> Vec<String> {
         let pieces = pieces.into_iter().map(|piece| {
             let text = String::from_utf8(piece.bytes).unwrap();
@@ -237,7 +237,7 @@ mod tests {
         crate::version::Version::new(index, position).0
     }
 
-    /// One mutation, as it is told to those who have selected database 0.
+    /// One mutation as it appears in a stream that has database 0 selected.
     fn streamed(lines: &[&str]) -> String {
         let mut propagated = Propagated::default();
         for line in lines {
@@ -262,7 +262,7 @@ mod tests {
             streamed(&["HSET h f v", expiry]),
             format!("HSET h f v {expiry}")
         );
-        // The field has no expiry behind the second one, and the hash has another name behind the third.
+        // Each of these must come after the expiry: it clears it, renames the hash, or moves it.
         for next in ["HSET h f w", "RENAME h i", "swapdb 0 1"] {
             assert_eq!(
                 streamed(&["SET a b", "HSET h f v", expiry, next, "SET a c"]),
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn parts_are_merged_in_log_order() {
         let mut merger = PartMerger::new(2);
-        // Of what was before the first checkpoint nobody knows if it is all.
+        // Changes before the first checkpoint may be incomplete, so they are dropped.
         assert!(merger.add(part(0, 4, &[(at(4, 0), 0, "early")])).is_empty());
         assert!(merger.mark(5).is_none());
         assert!(merger.add(part(1, 5, &[])).is_empty());
@@ -299,7 +299,7 @@ mod tests {
             render(merger.add(more)),
             ["SELECT 0 a b MULTI SELECT 1 c C EXEC 6"]
         );
-        // One more checkpoint, where everything was told already: who begins there selects anew.
+        // A checkpoint at an index that was already emitted forces a new `SELECT`.
         assert_eq!(render(Vec::from_iter(merger.mark(6))), ["() 6"]);
         assert_eq!(render(merger.add(part(1, 9, &[]))), ["SELECT 2 d 7"]);
         assert!(merger.mark(9).is_none());

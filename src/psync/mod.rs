@@ -43,7 +43,7 @@ pub use pipe::{Pipe, PipeReader};
 pub use primary::{Checkpoints, Message, Primary, Started, back_up};
 pub use stream::{Replica, ReplicaView};
 
-/// Whether anybody follows: then every shard writes down what it changes. All cores share it.
+/// Whether the node has replicas, in which case every shard records its changes. All cores share it.
 #[derive(Clone, Default)]
 pub struct HasReplicas(Arc<AtomicBool>);
 
@@ -58,13 +58,14 @@ impl HasReplicas {
     }
 }
 
-/// A connection that has something to send: its core, and what that knows it by.
+/// A replica's connection: its core, and its client id there.
 type ReplicaConnection = (usize, u64);
 
-/// The streams, as the Raft core makes them.
+/// The replication streams, owned by the Raft core.
 pub struct Replicas {
     merger: RefCell<PartMerger>,
-    /// One for each kind of replica that follows, or did within `repl-backlog-ttl`. There are only a few kinds.
+    /// One stream for each kind of replica that is attached, or was within `repl-backlog-ttl`. There are only a few
+    /// kinds.
     streams: RefCell<Vec<(Receiver, Stream)>>,
     limits: Cell<(Backlog, OutputLimit)>,
 }
@@ -78,8 +79,8 @@ impl Replicas {
         }
     }
 
-    /// Lets one more follow. Answers whether it may go on where it was; else it is to be sent a checkpoint that
-    /// begins from now on, once the cores know that the node is [`HasReplicas`].
+    /// Attaches a replica, and returns whether a partial resync is possible. If not, it needs a checkpoint that starts
+    /// after [`HasReplicas`] is set.
     fn attach(&self, request: StreamRequest, now_ms: u64) -> (Replica, bool) {
         let mut streams = self.streams.borrow_mut();
         if streams.is_empty() {
@@ -114,7 +115,7 @@ impl Replicas {
         }
     }
 
-    /// A checkpoint begins with the state at this log index.
+    /// Records that a checkpoint starts at this log index.
     pub fn mark(&self, index: u64) {
         if self.is_on()
             && let Some(piece) = self.merger.borrow_mut().mark(index)
@@ -123,7 +124,7 @@ impl Replicas {
         }
     }
 
-    /// The state was replaced by another node's: whoever follows has to begin anew.
+    /// Forces a full resync of all replicas, after the state was replaced or the stream has a gap.
     pub fn force_full_resync(&self) {
         if self.is_on() {
             self.merger.borrow_mut().reset();
@@ -132,7 +133,7 @@ impl Replicas {
         }
     }
 
-    /// Takes what a shard has changed. Answers who has something to send.
+    /// Adds a shard's changes. Returns the connections that now have data to send.
     fn add_part(&self, mut part: Part) -> Vec<ReplicaConnection> {
         if !self.is_on() {
             return Vec::new();
@@ -151,8 +152,8 @@ impl Replicas {
         streams.iter().flat_map(|one| one.1.waiting()).collect()
     }
 
-    /// About ten times a second: gives signs of life, cuts off who is silent or slow, and ends a stream when nobody
-    /// has followed it for long. Answers whether any goes on, and who has something to send.
+    /// Called about ten times a second: sends pings, disconnects idle or slow replicas, and drops streams whose backlog
+    /// TTL has passed. Returns whether any stream remains, and the connections that have data to send.
     fn tick(&self, config: &Config, now_ms: u64) -> (bool, Vec<ReplicaConnection>) {
         let limit = config.output_limits().replica;
         let backlog = Backlog {
@@ -170,7 +171,7 @@ impl Replicas {
         (self.is_on(), waiting)
     }
 
-    /// Who follows, for `INFO`. The last write is at this index of the log.
+    /// The replicas, for `INFO`. The last write is at log index `written_index`.
     fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let streams = self.streams.borrow();
         let views = streams.iter().map(|one| one.1.views(written_index, now_ms));

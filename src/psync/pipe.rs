@@ -1,7 +1,7 @@
 //! A bounded byte pipe from the thread that writes a snapshot to its reader, a connection or another thread.
 //!
-//! The writer blocks while the pipe is full. A core never blocks: it takes what is there when the socket is writable,
-//! and polls about ten times a second.
+//! The writer blocks while the pipe is full. A core never blocks: it reads the available data when the socket is
+//! writable, and polls about ten times a second.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -10,10 +10,10 @@ use std::sync::{Arc, Condvar, MutexGuard};
 use crate::limits::RDB_BUFFER_BYTES_MAX;
 use crate::sync::{Mutex, unpoisoned};
 
-/// The client's end.
+/// The reading end.
 pub struct Pipe(Arc<Shared>);
 
-/// The thread's end. The client's stream ends where it is dropped.
+/// The writing end. Dropping it ends the stream.
 pub struct PipeWriter(Arc<Shared>);
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl Pipe {
         (Pipe(shared.clone()), PipeWriter(shared))
     }
 
-    /// Takes what there is, with `out` as the next piece. Answers whether nothing more comes.
+    /// Appends the next piece to `out`, if there is one. Returns whether the stream has ended.
     pub fn take(&self, out: &mut Vec<u8>) -> bool {
         let mut state = self.0.state.lock();
         if let Some(piece) = state.pieces.pop_front() {
@@ -63,7 +63,7 @@ impl Pipe {
         state.has_ended && state.pieces.is_empty()
     }
 
-    /// The next piece, once it is there. `None`: nothing more comes.
+    /// Blocks until the next piece arrives. `None` at the end of the stream.
     fn wait(&self) -> Option<Vec<u8>> {
         let mut state = self.0.state.lock();
         while state.pieces.is_empty() && !state.has_ended {
@@ -76,7 +76,7 @@ impl Pipe {
     }
 }
 
-/// The client's end for a thread that waits.
+/// A blocking reader, for threads.
 pub struct PipeReader {
     pipe: Pipe,
     piece: Vec<u8>,
@@ -117,7 +117,7 @@ impl Drop for Pipe {
 }
 
 impl PipeWriter {
-    /// Hands bytes over, waiting for room. False where the client is gone.
+    /// Writes bytes, blocking while the pipe is full. Returns false if the reader was dropped.
     pub fn put(&self, bytes: Vec<u8>) -> bool {
         let mut state = self.0.state.lock();
         while state.bytes > RDB_BUFFER_BYTES_MAX && !state.is_dropped {
@@ -130,8 +130,8 @@ impl PipeWriter {
         !state.is_dropped
     }
 
-    /// Sends a newline, which a replica skips before its snapshot. Never waits. Returns false, and sends nothing, once
-    /// [`PipeWriter::put`] was called or the client is gone.
+    /// Sends a newline, which a replica skips before its snapshot. Never blocks. Returns false, and sends nothing, once
+    /// [`PipeWriter::put`] was called or the reader was dropped.
     pub fn keep_alive(&self) -> bool {
         let mut state = self.0.state.lock();
         let is_preparing = !state.has_started && !state.is_dropped;

@@ -24,9 +24,9 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
 /// Replication traffic between two cores.
 pub enum Message {
-    /// To the Raft core: the commands for what the sender's shard has changed.
+    /// To the Raft core: the propagated commands of the sender's shard.
     Part(Box<Part>),
-    /// The stream has more for this connection of the receiver's.
+    /// The stream has more data for this connection on the receiving core.
     HasMore(u64),
 }
 
@@ -48,7 +48,7 @@ pub struct Started {
 }
 
 impl Started {
-    /// What precedes both. A snapshot brings its own header.
+    /// The `+CONTINUE` line of a partial resync. Empty otherwise, since a snapshot has its own header.
     pub fn head(&self) -> String {
         match (&self.snapshot, &self.replica) {
             (None, Some(replica)) => format!("+CONTINUE {}\r\n", replica.stream_id()),
@@ -133,10 +133,10 @@ impl Primary {
         replicas.map_or(Vec::new(), |replicas| replicas.views(written_index, now_ms))
     }
 
-    /// Raft core: starts what a connection has asked for.
+    /// Raft core: starts a full or partial sync.
     ///
     /// # Errors
-    /// This node has no data, or only a part.
+    /// This node is a witness, or its data is incomplete.
     pub fn start(
         &self,
         SyncRequest { mark, kind }: SyncRequest,
@@ -179,7 +179,7 @@ impl Primary {
     }
 }
 
-/// Writes a checkpoint, and gives it as an RDB file for a scheduled backup.
+/// Writes a checkpoint for a scheduled backup, and passes it to `on_ready` as an RDB stream.
 pub fn back_up(
     source: &impl Checkpoints,
     catalog: &Catalog,
@@ -218,7 +218,7 @@ fn send_snapshot(snapshot: Snapshot, source: &impl Checkpoints, code: &'static s
     pipe
 }
 
-/// Sends a newline now and then, from now until the snapshot begins.
+/// Sends a newline periodically until the snapshot starts.
 fn keep_alive(writer: &Arc<PipeWriter>) {
     writer.keep_alive();
     let writer = Arc::downgrade(writer);

@@ -18,35 +18,34 @@ use super::ReplicaConnection;
 use super::losses::Losses;
 use super::merge::{Piece, put};
 
-/// Blocks that take so much are freed on another thread.
+/// Blocks of at least this size are freed on another thread.
 const LARGE_BYTES: usize = 1 << 20;
 
-/// Places of checkpoints that are remembered: one is sent soon, or not at all.
+/// The number of checkpoint offsets retained. A checkpoint is sent soon or not at all, so a few suffice.
 const MARKS: usize = 16;
 
-/// How long a checkpoint may lie on the disk before every shard has told what came before it.
+/// How long a full sync waits for all shards to report the changes before its checkpoint.
 const MARK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is kept for replicas that were cut off.
+/// Limits of the backlog that is retained for partial resyncs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Backlog {
     pub bytes: u64,
-    /// For how long when none follows any more. `None`: for ever.
+    /// How long it is retained without any replica. `None` means forever.
     pub ttl_ms: Option<u64>,
 }
 
-/// What a replica asks for.
+/// A replica's request for the stream.
 #[derive(Debug, Clone)]
 pub struct StreamRequest {
-    /// The stream that it has followed, and the offset of the next byte that it wants, from 1 on.
+    /// For a partial resync: the replication id, and the 1-based offset of the next byte.
     pub resume_from: Option<(String, u64)>,
-    /// Where it says that it is.
+    /// The replica's IP address, and its announced port.
     pub address: String,
     pub port: u16,
-    /// It counts offsets: it came by `PSYNC`.
+    /// The replica sent `PSYNC`, so it tracks offsets.
     pub knows_offsets: bool,
     pub receiver: Receiver,
-    /// Its connection.
     pub connection: ReplicaConnection,
 }
 
@@ -56,11 +55,11 @@ pub struct ReplicaView {
     pub address: String,
     pub port: u16,
     pub state: &'static str,
-    /// The log index up to which it is known to have everything. `None`: it has all that there is.
+    /// The log index that the replica has acknowledged. `None` if it is fully caught up.
     pub index: Option<u64>,
-    /// How long it has not been heard of.
+    /// Time since the replica was last active.
     pub idle_ms: u64,
-    /// Values that it did not get in full, and eventual databases. An upper bound after a partial resync.
+    /// Values not sent in full, plus eventual databases. An upper bound after a partial resync.
     pub omitted: u64,
 }
 
@@ -75,24 +74,24 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// 40 hexadecimal digits. Empty while nobody follows.
+    /// The replication id, 40 hex digits. Empty while the stream is inactive.
     id: String,
     blocks: VecDeque<Block>,
-    /// Bytes that there ever were, and those up to the last command, signs of life left out.
+    /// The stream's end offset, and the end offset of the last command that is not a ping.
     end: u64,
     commands_end: u64,
-    /// The log index up to which everything is there.
+    /// The stream is complete up to this log index.
     index: u64,
-    /// Log indexes of checkpoints, and where the stream goes on behind them.
+    /// Checkpoints' log indexes, each with the offset at which the stream continues after it.
     marks: VecDeque<(u64, u64)>,
     replicas: Vec<ReplicaState>,
     next_number: u64,
     backlog: Backlog,
     limit: OutputLimit,
     pinged_ms: u64,
-    /// When somebody followed last.
+    /// When the stream last had a replica.
     last_attached_ms: u64,
-    /// What the commands lack, and the most that a snapshot has lacked.
+    /// Data omitted from the commands, and the most omissions in any snapshot.
     losses: Losses,
     snapshot_omitted_max: u64,
 }
@@ -100,18 +99,18 @@ struct State {
 struct Block {
     start: u64,
     bytes: Vec<u8>,
-    /// The log index up to which everything is there at its end.
+    /// At the block's end, the stream is complete up to this log index.
     index: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// A checkpoint is being written for it, or sent to it.
+    /// The replica's snapshot is being written or sent.
     AwaitingSnapshot,
-    /// It has the checkpoint, and reads it.
+    /// The snapshot was sent, and the replica is loading it.
     Loading,
     Online,
-    /// It was too slow, or silent, or what it follows is no more.
+    /// The replica was too slow or timed out, or the stream was reset.
     Disconnected,
 }
 
@@ -119,9 +118,10 @@ struct ReplicaState {
     number: u64,
     request: StreamRequest,
     stage: Stage,
-    /// Offset of what it was sent: all behind that is kept. While it waits for its checkpoint: of the end when it came.
+    /// The offset sent so far; later bytes are retained. Until the checkpoint is ready, the stream's end at attach
+    /// time.
     sent: u64,
-    /// Its checkpoint is there, and `sent` where that ends.
+    /// Whether the starting offset is known, from a checkpoint or a partial resync.
     has_started: bool,
     acknowledged: u64,
     last_active_ms: u64,
@@ -153,7 +153,7 @@ impl State {
                 last.bytes.extend_from_slice(&bytes);
                 last.index = index;
             }
-            // What is large is not copied.
+            // Large pieces become their own block, without a copy.
             _ => self.blocks.push_back(Block {
                 start,
                 bytes,
@@ -170,7 +170,7 @@ impl State {
         self.trim();
     }
 
-    /// Forgets what nobody is to be sent any more.
+    /// Drops the blocks that neither the backlog nor any replica needs.
     fn trim(&mut self) {
         let connected = self
             .replicas
@@ -190,8 +190,8 @@ impl State {
         }
     }
 
-    /// The log index up to which everything is there at an offset, at least. `None`: behind it there is nothing, where
-    /// the last write is at `written_index`.
+    /// A lower bound of the log index that is complete at `offset`. `None` if `offset` covers everything up to the last
+    /// write, at `written_index`.
     fn index_at(&self, offset: u64, written_index: u64) -> Option<u64> {
         if offset >= self.commands_end {
             return (self.index < written_index).then_some(self.index);
@@ -203,8 +203,8 @@ impl State {
 }
 
 impl ReplicaState {
-    /// Offset from which on it is still to be sent what there is. It takes the first checkpoint that begins behind its
-    /// coming.
+    /// The first offset that this replica still needs. A waiting replica uses the first checkpoint that starts after it
+    /// attached.
     fn needed_from(&self, marks: &VecDeque<(u64, u64)>, end: u64) -> u64 {
         if self.has_started {
             return self.sent;
@@ -219,7 +219,7 @@ impl ReplicaState {
         self.stage = Stage::Disconnected;
     }
 
-    /// Looks at what has lasted too long.
+    /// Enforces the soft output limit and the replication timeout.
     fn check_timeouts(&mut self, lag_bytes: u64, limit: OutputLimit, now_ms: u64) {
         if limit.soft_bytes == 0 || lag_bytes <= limit.soft_bytes {
             self.over_soft_since_ms = None;
@@ -230,7 +230,7 @@ impl ReplicaState {
             }
         }
         let idle_ms = now_ms.saturating_sub(self.last_active_ms);
-        // What it reads of its checkpoint is a word as well, and it gives signs of life while it loads that.
+        // Reading the snapshot counts as activity, and a replica sends keepalives while loading it.
         if self.has_started && idle_ms > REPLICA_TIMEOUT_MS {
             self.disconnect("replication timeout");
         }
@@ -238,12 +238,12 @@ impl ReplicaState {
 }
 
 impl Stream {
-    /// Whether anybody follows, or did not long ago.
+    /// Whether the stream has a replica, or had one within the backlog TTL.
     pub fn is_on(&self) -> bool {
         !self.0.state.lock().id.is_empty()
     }
 
-    /// What was there counts no more, and who follows is cut off.
+    /// Starts a new history with a new id, and disconnects all replicas.
     pub fn reset(&self) {
         let mut state = self.0.state.lock();
         let state = &mut *state;
@@ -310,7 +310,7 @@ impl Stream {
         }
     }
 
-    /// Records that the next piece lacks something of a key.
+    /// Records that the next piece omits data of a key.
     pub fn record_loss(&self, loss: Loss, key: &[u8]) {
         let mut state = self.0.state.lock();
         state.losses.add("a replica", loss, key);
@@ -325,12 +325,12 @@ impl Stream {
         waiting.map(|one| one.request.connection).collect()
     }
 
-    /// See [`Replicas::tick`](super::Replicas::tick). Answers whether something was appended.
+    /// See [`Replicas::tick`](super::Replicas::tick). Returns whether a ping was appended.
     pub fn tick(&self, backlog: Backlog, mut limit: OutputLimit, now_ms: u64) -> bool {
         let mut state = self.0.state.lock();
         let state = &mut *state;
         if limit.hard_bytes > 0 {
-            // Who is let go on where it was may be as far behind, as in Redis.
+            // As in Redis: a replica may lag by the whole backlog right after a partial resync.
             limit.hard_bytes = limit.hard_bytes.max(backlog.bytes);
         }
         (state.backlog, state.limit) = (backlog, limit);
@@ -364,7 +364,7 @@ impl Stream {
         pings
     }
 
-    /// `written_index`: where in the log the last write is.
+    /// The replicas, for `INFO`. The last write is at log index `written_index`.
     pub fn views(&self, written_index: u64, now_ms: u64) -> Vec<ReplicaView> {
         let state = self.0.state.lock();
         let connected = state
@@ -390,7 +390,7 @@ impl Stream {
     }
 }
 
-/// One that follows. It is forgotten once nobody has this any more.
+/// A handle to an attached replica. Dropping the last clone detaches it.
 #[derive(Clone)]
 pub struct Replica(Arc<Handle>);
 
@@ -406,14 +406,13 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// The stream's id, for one that goes on.
+    /// The replication id, for `+CONTINUE`.
     pub fn stream_id(&self) -> String {
         self.0.shared.state.lock().id.clone()
     }
 
-    /// It is about to be sent the checkpoint of this log index. Answers the stream's id, and the offset from which on
-    /// it is to be sent what follows. Blocks until every shard has told what came before. `None`: it cannot go on from
-    /// there.
+    /// Positions the replica after the checkpoint at this log index, and returns the replication id and offset. Blocks
+    /// until every shard has reported the earlier changes. `None` if the stream cannot continue from there.
     pub fn start_at(&self, index: u64) -> Option<(String, u64)> {
         let shared = &self.0.shared;
         let is_missing = |state: &mut State| {
@@ -436,7 +435,7 @@ impl Replica {
         Some((id, offset))
     }
 
-    /// All of the checkpoint is on its way, with so many omissions.
+    /// Records that the whole snapshot was written, with this many omissions.
     pub fn snapshot_sent(&self, omitted: u64) {
         let mut state = self.0.shared.state.lock();
         state.snapshot_omitted_max = state.snapshot_omitted_max.max(omitted);
@@ -446,7 +445,7 @@ impl Replica {
         }
     }
 
-    /// Whether it has what comes before the stream.
+    /// Whether the replica is past its snapshot transfer.
     pub fn has_checkpoint(&self) -> bool {
         let mut state = self.0.shared.state.lock();
         let replica = state.find(self.0.number);
@@ -457,7 +456,7 @@ impl Replica {
         self.0.shared.state.lock().find(self.0.number).is_none()
     }
 
-    /// Appends what is to be sent next, some at a time.
+    /// Appends a bounded amount of unsent stream data to `out`.
     pub fn take(&self, out: &mut Vec<u8>) {
         let mut state = self.0.shared.state.lock();
         let state = &mut *state;
@@ -481,14 +480,14 @@ impl Replica {
         }
     }
 
-    /// It lives: it has read something, or gives a sign while it loads its checkpoint.
+    /// Records activity: the replica has read data, or sent a keepalive while loading.
     pub fn mark_active(&self, now_ms: u64) {
         if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
             replica.last_active_ms = now_ms;
         }
     }
 
-    /// It says how far it is. With the first word it says that it has read its checkpoint.
+    /// Handles `REPLCONF ACK`. The first one also signals that the snapshot is loaded.
     pub fn acknowledge(&self, offset: u64, now_ms: u64) {
         if let Some(replica) = self.0.shared.state.lock().find(self.0.number) {
             replica.acknowledged = offset.min(replica.sent);

@@ -50,7 +50,7 @@ pub(super) fn translate(
             [Propagated::LOSSLESS, name, key, ..] => {
                 match name {
                     b"XNACK" => lose(Loss::ReleasedEntries, key),
-                    // It only tidies up after `XNACK`.
+                    // This only cleans up after `XNACK`.
                     b"XGROUP" => {}
                     _ => lose(Loss::Idempotency, key),
                 }
@@ -88,7 +88,7 @@ fn split<'c>(commands: &'c [u8], words: &mut Vec<&'c [u8]>) -> Option<usize> {
     Some(commands.len() - rest.len())
 }
 
-/// What replaces a `RESTORE` whose payload the receiver cannot read.
+/// The replacement for a `RESTORE` whose payload the receiver cannot read.
 fn restore(
     key: &[u8],
     time: &[u8],
@@ -126,7 +126,7 @@ mod tests {
             &[b"HPEXPIREAT", b"h", b"9", b"FIELDS", b"1", b"f"],
             &mut expiry,
         );
-        // A value that looks like a command is none.
+        // A value that looks like a command must not be rewritten.
         put(&[b"SET", b"k", &expiry], &mut set);
         let commands = [&set[..], &expiry, &set].concat();
         let mut lost = Vec::new();

@@ -1,14 +1,14 @@
-//! Subscriber counts by name: what `PUBSUB` asks every core of every node.
+//! Subscriber counts by channel, which `PUBSUB` collects from every core of every node.
 //!
-//! Between nodes, numbers being little-endian:
+//! The encoding between nodes is little-endian:
 //!
-//! | a question | |
+//! | request | |
 //! |---|---|
 //! | u8 | 0 channels, 1 patterns, 2 shard channels |
-//! | u8 | 0 all, 1 those that match the pattern that follows, 2 those that follow, 3 a census of those |
+//! | u8 | 0 all, 1 those matching the pattern that follows, 2 the names that follow, 3 those names for a script |
 //! | .. | each name: its length u32, then its bytes |
 //!
-//! An answer is for each name its count u64, its length u32, and its bytes.
+//! The response has, for each name: its count u64, its length u32, and its bytes.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hasher};
@@ -19,14 +19,14 @@ use crate::resp::Reply;
 
 use super::subscriptions::Kind;
 
-/// What is asked.
+/// A request for subscriber counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     pub kind: Kind,
     pub filter: NameFilter,
 }
 
-/// Of which names.
+/// The names that a query covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameFilter {
     All,
@@ -34,33 +34,33 @@ pub enum NameFilter {
     Matching(Vec<u8>),
     /// Not for patterns.
     Named(Vec<Vec<u8>>),
-    /// These channels for a script, whatever the kind: the answer is named by
+    /// These channels of any kind, for a script. The response is keyed by
     /// [`Tally::key`](crate::command::census::CountKind::key).
     ForScript(Vec<Vec<u8>>),
 }
 
-/// Names with how many connections listen to each.
+/// The number of subscribers of each channel or pattern.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ChannelCounts(BTreeMap<Vec<u8>, u64>);
 
-/// How much is listened to on one core, or on several together.
+/// Subscription statistics of one core, or merged from several.
 #[derive(Debug, Default)]
 pub struct SubscriptionStats {
     pub clients: usize,
-    /// Hashes of the names, since cores may have the same ones: by [`Kind`].
+    /// Name hashes by [`Kind`], so that a name subscribed on several cores counts once.
     pub names: [HashSet<u64>; 3],
 }
 
 impl SubscriptionStats {
     /// Adds a name.
     pub fn add(&mut self, kind: Kind, name: &[u8]) {
-        // The same on every core.
+        // An unseeded hasher, so that all cores agree.
         let mut hasher = DefaultHasher::new();
         hasher.write(name);
         self.names[kind as usize].insert(hasher.finish());
     }
 
-    /// Adds those of another core.
+    /// Adds another core's statistics.
     pub fn merge(&mut self, other: &SubscriptionStats) {
         self.clients += other.clients;
         for (own, names) in self.names.iter_mut().zip(&other.names) {
@@ -97,7 +97,7 @@ impl Query {
         }
     }
 
-    /// `None` where the bytes are none.
+    /// Decodes a query. `None` if it is malformed.
     pub fn read(mut bytes: &[u8]) -> Option<Query> {
         let kind = match bytes.try_get_u8().ok()? {
             0 => Kind::Channel,
@@ -125,7 +125,7 @@ impl Query {
 }
 
 impl ChannelCounts {
-    /// How many listen to a name on one core. It may be asked for twice.
+    /// Sets a name's count on one core. It overwrites, since a query may list a name twice.
     pub fn set(&mut self, name: &[u8], count: u64) {
         self.0.insert(name.to_vec(), count);
     }
@@ -142,15 +142,14 @@ impl ChannelCounts {
         }
     }
 
-    /// Adds those of another core or node.
+    /// Adds the counts of another core or node.
     pub fn merge(&mut self, other: &ChannelCounts) {
         for (name, count) in &other.0 {
             self.add(name, *count);
         }
     }
 
-    /// What `PUBSUB` answers: names, how many there are of patterns, or how many listen to those that were
-    /// named.
+    /// The `PUBSUB` reply: the channel names, the number of patterns, or the subscriber count of each named channel.
     pub fn to_reply(&self, query: &Query) -> Reply<'static> {
         match &query.filter {
             _ if query.kind == Kind::Pattern => Reply::count(self.0.len()),
@@ -172,7 +171,7 @@ impl ChannelCounts {
         }
     }
 
-    /// `None` where the bytes are none.
+    /// Decodes a response. `None` if it is malformed.
     pub fn read(mut bytes: &[u8]) -> Option<ChannelCounts> {
         let mut counts = ChannelCounts::default();
         while !bytes.is_empty() {

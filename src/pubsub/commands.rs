@@ -113,7 +113,7 @@ impl PubSub {
 }
 
 impl Query {
-    /// What a subcommand of `PUBSUB` asks.
+    /// Parses a `PUBSUB` subcommand.
     ///
     /// # Errors
     /// Too many arguments, or a pattern that is too complex.
@@ -141,7 +141,7 @@ impl Query {
     }
 }
 
-/// Counts one name more or less that a connection listens to.
+/// Updates a connection's counts and role after a subscription was added or removed.
 fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
     let session = &mut client.session;
     let usage = &mut session.subscriptions;
@@ -166,7 +166,7 @@ fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
     client.needs_cleanup = true;
 }
 
-/// Tells a connection what it listens to, and how many names there are now.
+/// Sends the confirmation of a subscription change, with the new count.
 fn confirm(client: &mut Client, request: Request<'_>, kind: Kind, name: Reply<'_>) {
     let usage = &client.session.subscriptions;
     let count = match kind {

@@ -70,8 +70,8 @@ impl PubSub {
         out.send(core, Message::Ack(ack.into()));
     }
 
-    /// Raft core: handles what other nodes have sent, if anything. Returns their `PUBSUB` queries, which need the
-    /// answers of all cores.
+    /// Raft core: handles anything that other nodes have sent. Returns their `PUBSUB` queries, which need responses
+    /// from all cores.
     #[inline]
     pub fn receive_from_peers(
         &mut self,
@@ -90,7 +90,7 @@ impl PubSub {
             self.announce_gap(gap, out);
         }
         for (commands, response) in inbox.published {
-            // A truncated batch is not answered: its sender speaks another protocol.
+            // A malformed batch gets no response: its sender uses a different protocol.
             if let Some(messages) = PeerBatch::messages_in(&commands) {
                 self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
             }

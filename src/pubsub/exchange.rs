@@ -21,15 +21,15 @@ use super::relay::Relay;
 use super::subscriber_filter::SubscriberFilter;
 use super::subscriptions::Subscriptions;
 
-/// How far a message goes.
+/// Where a message is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishScope {
     Cluster,
-    /// To the listeners of this node.
+    /// Only to this node's subscribers.
     Node,
 }
 
-/// What the cores of a node share.
+/// The pub/sub state that a node's cores share.
 #[derive(Clone)]
 pub struct Shared {
     filter: SubscriberFilter,
@@ -55,27 +55,26 @@ pub struct PubSub {
     /// Which scripts of the catalog publish.
     pub(super) detector: Detector,
     pub(super) subscriptions: Subscriptions,
-    /// For connections of this core; written once a turn.
+    /// Messages for this core's connections, written once per iteration.
     pub(super) pushes: Pushes,
-    /// For each other core.
+    /// Outgoing messages for each other core.
     pub(super) cores: Vec<Published>,
-    /// For the other nodes.
+    /// Outgoing messages for the other nodes.
     for_peers: Published,
-    /// For the witnesses among them: what scripts of this node's clients have published.
+    /// Outgoing messages for witnesses only: those published by scripts of this node's clients.
     witnesses: Published,
     pending: PendingPublishes,
-    /// Bytes that other cores have not answered for, and those that other nodes have not taken.
+    /// Bytes that other cores, and other nodes, have not acknowledged yet.
     in_flight_bytes: usize,
     peer_bytes: usize,
-    /// There are other nodes.
     has_peers: bool,
     pub(super) progress: Progress,
-    /// Of the entry that the shard applies.
+    /// The age and index of the entry that the shard is applying.
     age: Age,
     index: u64,
-    /// Log index of the last script that has published in this turn; 0 for none.
+    /// Log index of the last script that published in this iteration, or 0.
     script_index: u64,
-    /// What was dropped in this turn that subscribers of other cores may miss.
+    /// Channels with messages dropped in this iteration that other cores' subscribers may have missed.
     pub(super) gap: Option<Gap>,
     /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
     pub(super) to_disconnect: Vec<u64>,
@@ -120,19 +119,20 @@ impl PubSub {
         self.has_peers = has_peers;
     }
 
-    /// Whether connections may publish: what is on its way is within its bound.
+    /// Whether connections may publish, because the bytes in flight are below the limit.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         self.has_local_capacity() && self.peer_bytes < PUBLISHED_BYTES_MAX
     }
 
-    /// The same for messages that stay on this node. None may overtake a gap.
+    /// Like `has_capacity`, for messages that stay on this node. False while a gap is pending, which no message may
+    /// overtake.
     #[inline]
     fn has_local_capacity(&self) -> bool {
         self.in_flight_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
     }
 
-    /// What is published from now on comes from the entry with this index and time stamp, or from none.
+    /// Sets the index and timestamp of the log entry that subsequent messages come from, if any.
     #[inline]
     pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
         (self.age, self.index) = match entry {
@@ -146,41 +146,41 @@ impl PubSub {
         self.progress.end_replay(index);
     }
 
-    /// Connection `id` is gone, or listens to nothing any more.
+    /// Unsubscribes connection `id`. Its subscriptions are removed later by [`PubSub::clean_up`].
     pub fn remove_client(&mut self, id: u64) {
         self.subscriptions.remove_client(id);
     }
 
-    /// A connection that stays listens to nothing from here on.
+    /// Removes all subscriptions of a connection that stays open, immediately.
     pub fn unsubscribe_all(&mut self, id: u64) {
         self.subscriptions.remove_client(id);
         self.subscriptions.clean_up(usize::MAX);
     }
 
-    /// Takes out what gone connections listened to, a part each turn. Answers whether there is more.
+    /// Removes a bounded number of closed connections' subscriptions. Returns whether more remain.
     pub fn clean_up(&mut self) -> bool {
         self.subscriptions.clean_up(CLEANUP_PER_ITERATION_MAX)
     }
 
-    /// Whether the next turn has something to write, or to take out.
+    /// Whether the next iteration has messages to write or subscriptions to remove.
     pub fn has_work(&self) -> bool {
         !self.pushes.is_empty()
             || !self.to_disconnect.is_empty()
             || self.subscriptions.needs_cleanup()
     }
 
-    /// Names that are listened to on this core.
+    /// This core's subscriber counts for a query.
     pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
         self.subscriptions.channel_counts(query)
     }
 
-    /// How much is listened to on this core.
+    /// This core's subscription statistics.
     pub fn stats(&self) -> SubscriptionStats {
         self.subscriptions.stats()
     }
 
-    /// Publishes a `PUBLISH` or `SPUBLISH`. Answers how many hear it where that is known at once; else
-    /// `publisher` makes who is told, where somebody is to be, and [`PubSub::on_ack`] says it.
+    /// Executes a `PUBLISH` or `SPUBLISH`. Returns the receiver count if it is known at once, or if there is no
+    /// `publisher`. Otherwise [`PubSub::on_ack`] reports it later.
     #[inline]
     pub(super) fn publish(
         &mut self,
@@ -206,14 +206,14 @@ impl PubSub {
         }
     }
 
-    /// Publishes something of the node's own, to this node's listeners.
+    /// Publishes a message generated by the node to its own subscribers.
     pub fn publish_local(&mut self, channel: &[u8], message: &[u8]) {
         self.fan_out_or_drop((false, channel, message), |published| {
             published.add_internal(channel, message);
         });
     }
 
-    /// Publishes the `PUBLISH` or `SPUBLISH` of a script, or of a server that is followed.
+    /// Executes a `PUBLISH` or `SPUBLISH` from a script or from the replication source.
     pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
         let add = |published: &mut Published| published.add(0, spec, args);
         self.fan_out_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
@@ -229,7 +229,7 @@ impl PubSub {
             Fanout::Cluster => &mut self.for_peers,
             Fanout::Replica { .. } => &mut self.witnesses,
         };
-        // Beyond the bound only the channel travels, so that the other nodes learn of the gap.
+        // Above the limit only the channel name is sent, so that the other nodes learn of the gap.
         match self.peer_bytes < 2 * PUBLISHED_BYTES_MAX {
             true => self.peer_bytes += added_bytes(published, add),
             false => {
@@ -239,7 +239,7 @@ impl PubSub {
         }
     }
 
-    /// As [`PubSub::fan_out`] on this node, for a publisher that cannot wait for room.
+    /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot wait for capacity.
     fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
         match self.age {
             Age::Replayed => {}
@@ -267,7 +267,7 @@ impl PubSub {
         self.disconnect(missing);
     }
 
-    /// Has this core's subscribers disconnected that have missed a message of `gap`.
+    /// Disconnects this core's subscribers that have missed a message of `gap`.
     pub(super) fn close_gap(&mut self, gap: &Gap) {
         self.disconnect(self.subscriptions.affected_by(gap));
     }
@@ -284,7 +284,7 @@ impl PubSub {
         }
     }
 
-    /// This turn's messages have reached the other cores' queues.
+    /// Records that this iteration's messages have reached the other cores' queues.
     #[inline]
     pub fn flushed(&mut self) {
         if self.script_index != 0 {
@@ -293,8 +293,8 @@ impl PubSub {
         }
     }
 
-    /// Takes a message, to a shard channel or another one, to who may listen to it: to connections of this
-    /// core at once, elsewhere by `add`. Answers how many hear it here, and how many others were told.
+    /// Queues a message for this core's subscribers, and uses `add` to batch it for other cores and nodes that may have
+    /// any. Returns the local receiver count and the number of other destinations.
     #[inline]
     fn fan_out(
         &mut self,
@@ -321,7 +321,7 @@ impl PubSub {
         (receivers, others)
     }
 
-    /// Notes a message for this core's listeners. Answers how many there are.
+    /// Queues a message for this core's subscribers, and returns their number.
     #[inline]
     fn write(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
         let (pushes, mut receivers) = (&mut self.pushes, 0);
@@ -337,7 +337,7 @@ impl PubSub {
         receivers
     }
 
-    /// Takes what another core of this node published. Answers how many here hear it.
+    /// Delivers another core's messages, and returns the receiver counts.
     pub(super) fn receive_from_core(&mut self, published: &Published) -> PublishAck {
         let mut ack = PublishAck {
             bytes: published.commands.len(),
@@ -353,7 +353,7 @@ impl PubSub {
         ack
     }
 
-    /// Takes what another node published, for all cores.
+    /// Delivers another node's messages to all cores.
     pub(super) fn receive_peer_batch(&mut self, commands: &[u8], batch: &Rc<PeerBatch>) {
         let mut index = 0;
         each_command(commands, |spec, args| {
@@ -368,7 +368,8 @@ impl PubSub {
         });
     }
 
-    /// Another core, or the other nodes, have counted. Calls `on_complete` with each asker that can be told.
+    /// Handles the counts from another core or from the other nodes. Calls `on_complete` for each message whose total
+    /// is now known.
     pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.bytes);
         self.peer_bytes = self.peer_bytes.saturating_sub(ack.peer_bytes);
@@ -379,7 +380,7 @@ impl PubSub {
         }
     }
 
-    /// What this turn published for the other nodes, in this order.
+    /// Takes this iteration's batches for the other nodes, in sending order.
     #[inline]
     pub(super) fn take_for_peers(&mut self) -> [Option<Published>; 2] {
         let witnesses = take(&mut self.witnesses).map(|published| Published {

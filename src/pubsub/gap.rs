@@ -29,7 +29,7 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// Of no channel yet.
+    /// An empty gap.
     pub fn new(last: Instant) -> Gap {
         Gap {
             channels: Some(BTreeSet::new()),
@@ -38,7 +38,7 @@ impl Gap {
         }
     }
 
-    /// Of all channels, up to now.
+    /// A gap that affects all channels, up to now.
     pub fn all_channels() -> Gap {
         Gap {
             channels: None,
@@ -62,7 +62,7 @@ impl Gap {
         }
     }
 
-    /// Adds messages that were published `at` that moment.
+    /// Adds the channels of a batch that was published at time `at`.
     pub fn add_all(&mut self, published: &Published, at: Instant) {
         each_command(&published.commands, |spec, args| {
             self.add(spec.id == SPUBLISH, args.get(1), at);

@@ -9,7 +9,7 @@
 //! - A confirmed subscription gets every later message, published on any core.
 //! - No message follows the confirmation of `UNSUBSCRIBE`.
 //! - Nothing waits for a subscriber. A slow one is disconnected, even in the middle of a message.
-//! - Publishers wait for cores and nodes that answer. If a message is dropped nevertheless, its subscribers are
+//! - Publishers wait for responsive cores and nodes. If a message is dropped nevertheless, its subscribers are
 //!   disconnected (`gap.rs`).
 //! - A message is matched only against its own subscribers, and against patterns with a matching prefix.
 //!

@@ -15,7 +15,7 @@ use crate::value::Text;
 
 use super::PubSub;
 
-/// What is wanted of the outlet in any case: what is counted.
+/// Events that the change sink always records, for statistics.
 const COUNTED: Events = Events::of(&[Event::Expired, Event::Evicted]);
 
 const NOTIFIED: Events = Events::of(&[
@@ -31,7 +31,7 @@ const NOTIFIED: Events = Events::of(&[
 
 const NOTIFIED_WITH_MISSES: Events = NOTIFIED.with(Event::Missed);
 
-/// What Redis calls a command's own event, where that is not the command's name.
+/// Redis' event names that differ from the command's name.
 const NAMES: &[(&str, &str)] = &[
     ("bitfield", "setbit"),
     ("bitop", "set"),
@@ -70,7 +70,7 @@ const NAMES: &[(&str, &str)] = &[
     ("zincrby", "zincr"),
 ];
 
-/// Commands of which a new expiry is an event of its own; the others take one over.
+/// Commands for which setting an expiry is an `expire` event. Other commands only carry an expiry over.
 const EXPIRING: &[&str] = &[
     "expire",
     "expireat",
@@ -84,8 +84,7 @@ const EXPIRING: &[&str] = &[
     "setex",
 ];
 
-/// Commands that remove a key in one step where they leave nothing of it: of which their own event tells
-/// first.
+/// Commands that delete a key in one step if they would empty it. Their own event must be added before `del`.
 const EMPTYING: &[&str] = &[
     "lrem",
     "ltrim",
@@ -94,8 +93,8 @@ const EMPTYING: &[&str] = &[
     "zremrangebyscore",
 ];
 
-/// Commands whose change of a key is no event by itself: a group of consumers takes entries of a stream, or claims
-/// them, a HyperLogLog gets another form, or fields of a hash another time. What is one is told besides.
+/// Commands whose write is not an event by itself: consumer group reads and claims, HyperLogLog re-encoding, and field
+/// expiry changes. They report any events explicitly.
 const SILENT: &[&str] = &[
     "__expire",
     "hexpire",
@@ -125,7 +124,7 @@ pub(super) struct Notifications {
 }
 
 impl Notifications {
-    /// Tells of these classes.
+    /// Enables these event classes.
     pub fn new(classes: KeyspaceEvents) -> Notifications {
         let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
         let events = match (is_on, classes.has(EventClass::Miss)) {
@@ -159,7 +158,7 @@ impl PubSub {
         self.notifications.is_on
     }
 
-    /// Whether they are on, and a connection of this core may receive them.
+    /// Whether notifications are on and a connection of this core may receive them.
     pub fn has_notified_subscribers(&self) -> bool {
         self.notifications.is_on && self.subscriptions.notified > 0
     }
@@ -173,7 +172,7 @@ impl PubSub {
         }
     }
 
-    /// Notifies them of keys that a read did not find.
+    /// Sends `keymiss` events for keys that a read did not find.
     pub fn notify_misses(&mut self, db: u8, keys: &[Text]) {
         for key in keys {
             self.notify_one(EventClass::Miss, "keymiss", db, &key.as_bytes());
@@ -197,12 +196,11 @@ impl PubSub {
     }
 }
 
-/// An event as Redis has it: its class, its name, the database, the key.
+/// A Redis keyspace event: class, name, database and key.
 type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
 
-/// Calls `each` with what the change feed tells of what a command changed: the event's name, the database, and the
-/// key, `None` for all of them. Events that tell no change are left out; a change of which Redis tells nothing has
-/// the name of its command.
+/// Calls `each` with the change feed's records for a command: the event name, the database, and the key, or `None` for
+/// all keys. Skips `new` and `keymiss` events. A change for which Redis has no event is named after its command.
 pub fn each_change(
     spec: &Spec,
     args: Args<'_>,
@@ -215,7 +213,7 @@ pub fn each_change(
     for (_, name, db, key) in events.iter().filter(is_change) {
         each(name, *db, Some(&key.as_bytes()));
     }
-    // Of all other commands, each change has an event.
+    // Only silent commands have changes without an event.
     let is_silent = SILENT.contains(&spec.name);
     let silent = events.iter().filter(|_| is_silent);
     let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
@@ -232,7 +230,7 @@ pub fn each_change(
     }
 }
 
-/// What a command changed, in Redis' events.
+/// Translates a command's changes to Redis' events.
 fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
     match spec.name {
         "move" => return key_move_events(changes, "move_from", "move_to"),
@@ -255,7 +253,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
             Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
             Event::Secondary(name) => add(class, name),
             Event::Created | Event::Written => {
-                // These two put another key in the place of one that is there.
+                // These two replace an existing key with a new one.
                 let is_new = matches!(spec.name, "copy" | "restore");
                 if is_new || change.event == Event::Created {
                     add(EventClass::New, "new");
@@ -283,7 +281,7 @@ fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<R
     events
 }
 
-/// Events that are called the same whatever the command is.
+/// The event for an expiry, eviction or miss, whose name does not depend on the command.
 fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
     let (class, name) = match change.event {
         Event::Expired => (EventClass::Expired, "expired"),
@@ -294,7 +292,7 @@ fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
     Some((class, name, change.db, &change.key))
 }
 
-/// Whether it happened to the key at this argument.
+/// Whether the change is to the key at argument `at`.
 fn is_at(change: &Change, args: Args<'_>, at: usize) -> bool {
     args.at(at) == Some(&change.key.as_bytes())
 }
@@ -303,7 +301,7 @@ fn has(args: Args<'_>, word: &str) -> bool {
     (2..args.len()).any(|at| args.is(at, word))
 }
 
-/// Of a key that has another name, or another database: it is new there before it is gone here.
+/// The events of `RENAME` and `MOVE`. The destination's `new` precedes the source's event.
 fn key_move_events<'c>(
     changes: &'c [Change],
     from: &'static str,
@@ -322,7 +320,7 @@ fn key_move_events<'c>(
         .collect()
 }
 
-/// Of an element that goes from one list to another: it arrives before it leaves.
+/// The events of `LMOVE` and its variants. The push precedes the pop.
 fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
     let (pop, push) = match spec.name.ends_with("rpoplpush") {
         true => ("rpop", "lpush"),

@@ -1,4 +1,4 @@
-//! Redis' events for random commands, beside those of a `redis-server`.
+//! Tests keyspace events, and compares those of random commands with a `redis-server`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::command::{Rng, resolve};
 
 use super::*;
 
-/// Commands that the grammar leaves out, since their replies say little or differ from day to day.
+/// Commands that the grammars omit because their replies are uninformative or depend on the time.
 const OTHER_WRITES: &[&str] = &[
     "PSETEX k t v",
     "SETEX k 100 v",
@@ -49,7 +49,7 @@ const OTHER_WRITES: &[&str] = &[
     "DEL k k k",
 ];
 
-/// What a connection that listens to events was told until the marker came.
+/// The events that a Redis subscriber receives before the marker message.
 fn received_events(subscriber: &mut Connection) -> Vec<String> {
     let mut events = Vec::new();
     loop {
@@ -60,7 +60,7 @@ fn received_events(subscriber: &mut Connection) -> Vec<String> {
             [_, _, "pmessage", _, _, _, channel, _, key, ..] => {
                 let (db, name) = channel.split_once("__:").unwrap();
                 let db = db.trim_start_matches("__keyevent@");
-                // Redis removes a key that is due when somebody looks for it, quorate soon after.
+                // Redis deletes an expired key on access, quorate shortly afterwards.
                 if name != "expired" {
                     events.push(format!("{name} {db}:{key}"));
                 }
@@ -70,7 +70,7 @@ fn received_events(subscriber: &mut Connection) -> Vec<String> {
     }
 }
 
-/// The same here.
+/// Our events for the last command, in the same format.
 fn our_events(scene: &Scene, words: &[String]) -> Vec<String> {
     with_args(words, |args| {
         let Ok(spec) = resolve(args) else {
@@ -231,29 +231,29 @@ fn redis_matches_on_keyspace_events() {
             }
             with_args(&words, |args| scene.run(args));
             let (mut ours, mut theirs) = (our_events(&scene, &words), theirs);
-            // Since 7.2 a consumer joins its group that finds nothing.
+            // Since 7.2 a read creates its consumer even if it returns nothing.
             let is_joining = |event: &String| event.starts_with("xgroup-createconsumer");
             if !is_redis_8 && words[0] != "XGROUP" {
                 ours.retain(|event| !is_joining(event));
                 theirs.retain(|event| !is_joining(event));
             }
             match &words[0][..] {
-                // Redis looks twice.
+                // Redis looks each key up twice.
                 "XREAD" => {
                     for events in [&mut ours, &mut theirs] {
                         events.sort();
                         events.dedup();
                     }
                 }
-                // They look for keys that they do not name, or for all before they find one wrong.
+                // These look up keys that are not arguments, or all keys before checking types.
                 "SORT" | "SORT_RO" | "LCS" => {
                     for events in [&mut ours, &mut theirs] {
                         events.retain(|event| !event.starts_with("keymiss"));
                     }
                 }
-                // A key that is named twice is told of once.
+                // We send one event for a key that is given twice.
                 "MSET" | "MSETNX" => theirs.dedup(),
-                // Where no part of it can be done, Redis makes the key and says no more of it.
+                // If every operation fails, Redis creates the key without a further event.
                 "BITFIELD" if words.iter().any(|word| word == "FAIL") => continue,
                 _ => {}
             }

@@ -17,7 +17,7 @@ struct PatternEntry {
 /// The patterns of one core.
 #[derive(Default)]
 pub(super) struct Patterns {
-    /// By what stands before the first `*`, `?` or `[`, then by the whole text.
+    /// Indexed by the text before the first `*`, `?` or `[`, then by the full pattern.
     by_prefix: HashMap<Vec<u8>, IndexMap<Arc<[u8]>, PatternEntry>>,
     /// How many prefixes there are of each length.
     lengths: BTreeMap<usize, usize>,
@@ -25,7 +25,7 @@ pub(super) struct Patterns {
 
 impl Patterns {
     /// # Errors
-    /// A pattern that cannot be compared.
+    /// The pattern is too long or too complex.
     pub fn subscribe(&mut self, name: &Arc<[u8]>, id: u64) -> Result<(), PatternError> {
         let pattern = Pattern::new(name, false)?;
         let prefix = pattern.prefix();
@@ -71,19 +71,19 @@ impl Patterns {
         self.by_prefix.is_empty()
     }
 
-    /// Every pattern, with who listens to it.
+    /// Every pattern with its subscribers.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &Ids)> {
         let all = self.by_prefix.values().flatten();
         all.map(|(name, entry)| (name, &entry.subscribers))
     }
 
-    /// Those that match a channel, with who listens to them. O(lengths of prefixes + patterns that begin
-    /// as the channel does).
+    /// The patterns that match a channel, with their subscribers. O(distinct prefix lengths + patterns with a matching
+    /// prefix).
     pub fn matching<'p>(&'p self, channel: &'p [u8]) -> impl Iterator<Item = (&'p [u8], &'p Ids)> {
         let lengths = self.lengths.range(..=channel.len());
         let found = lengths.filter_map(|(length, _)| self.by_prefix.get(&channel[..*length]));
         found.flatten().filter_map(move |(name, entry)| {
-            // One that takes too long to compare does not match.
+            // A match that exceeds the work limit counts as a mismatch.
             let matches = entry.pattern.matches(channel) == Ok(true);
             matches.then_some((&**name, &entry.subscribers))
         })

@@ -2,7 +2,7 @@
 //!
 //! | the node | `PUBLISH` waits for its count | publishers are throttled | messages |
 //! |---|---|---|---|
-//! | answers | yes | yes | all arrive |
+//! | responds | yes | yes | all arrive |
 //! | is silent for [`PUBLISH_TIMEOUT_MS`] | no | yes | all are queued |
 //! | is silent for [`PUBLISH_THROTTLE_MS`] | no | no | queued up to [`PUBLISHED_WAITING_BYTES_MAX`] |
 //! | cannot be connected to | no | no | the same, for [`PUBLISH_RETRY_MS`] |
@@ -27,7 +27,7 @@ use super::gap::Gap;
 use super::published::{PublishAck, Published};
 use super::relay::{AFTER_SCRIPT, GAP, PUBLISHED};
 
-/// What one core published in a turn, shared by the queues of all other nodes.
+/// One core's messages of one iteration, shared by the queues of all other nodes.
 pub struct Batch {
     pub core: usize,
     published: Published,
@@ -35,12 +35,12 @@ pub struct Batch {
     script_index: u64,
     since: Instant,
     counts: RefCell<Vec<u64>>,
-    /// Queues whose count the publishers wait for, and queues that throttle them.
+    /// The number of queues whose counts the publishers wait for, and of queues that throttle them.
     awaited: Cell<usize>,
     throttling: Cell<usize>,
 }
 
-/// What publishers' cores are to be told, and how many messages were dropped.
+/// Acknowledgements for the publishing cores, and the number of dropped messages.
 #[derive(Default)]
 pub struct Outcomes {
     pub acks: Vec<(usize, PublishAck)>,
@@ -61,19 +61,18 @@ enum Health {
 }
 
 enum Call {
-    /// With none, it only probes whether the node answers.
+    /// With `None`, the call only probes whether the node responds.
     Gap(Option<Gap>),
     AfterScript(u64),
-    /// So many from the front of the queue.
+    /// This many batches from the front of the queue.
     Batches(usize),
 }
 
-/// How a call has ended.
 pub enum CallOutcome<'a> {
-    /// With what follows "done"; `None` if the node answered something else.
+    /// The payload of a success response, or `None` for any other response.
     Response(Option<&'a [u8]>),
     NotSent,
-    /// It may have arrived.
+    /// The request may have arrived.
     NoResponse,
 }
 
@@ -82,7 +81,7 @@ pub struct MessageQueue {
     queue: VecDeque<Queued>,
     bytes: usize,
     gap: Option<Gap>,
-    /// The last script that the node was told to wait for.
+    /// Log index of the last script that the node was asked to wait for.
     script_index: u64,
     /// The call in flight, when it began, and its bytes.
     call: Option<(Call, CoreInstant, usize)>,
@@ -92,7 +91,7 @@ pub struct MessageQueue {
 }
 
 impl Batch {
-    /// It is awaited and throttles until [`Batch::release`].
+    /// The batch holds up its publishers at least until [`Batch::release`].
     pub fn new(core: usize, published: Published, script_index: u64) -> Rc<Batch> {
         Rc::new(Batch {
             core,
@@ -105,7 +104,7 @@ impl Batch {
         })
     }
 
-    /// It is in every queue that takes it.
+    /// Drops the initial hold, once the batch has been pushed to all queues.
     pub fn release(self: Rc<Self>, outcomes: &mut Outcomes) {
         let mut queued = Queued {
             batch: self,
@@ -121,7 +120,7 @@ impl Batch {
 }
 
 impl Queued {
-    /// Stops holding up the publishers, as far as a node of this health may not.
+    /// Releases the holds on the publishers that a node with this health may not keep.
     fn release(&mut self, health: Health, outcomes: &mut Outcomes) {
         let is_last = |holds: &mut bool, holders: &Cell<usize>| {
             std::mem::take(holds) && holders.replace(holders.get() - 1) == 1
@@ -165,7 +164,7 @@ impl MessageQueue {
         self.health == Health::Responsive
     }
 
-    /// Whether the last call has failed: the next one is made with a tick.
+    /// Whether the last call failed, in which case the retry waits for the next tick.
     pub fn is_failing(&self) -> bool {
         self.failing_since.is_some()
     }
@@ -213,7 +212,7 @@ impl MessageQueue {
         outcomes.dropped += batch.published.numbers.len() as u64;
     }
 
-    /// Takes the oldest batch out. `counts` are the node's, if it has taken the batch.
+    /// Removes the oldest batch. `counts` are the node's receiver counts, or `None` to drop the batch.
     fn pop(&mut self, counts: Option<&mut &[u8]>, outcomes: &mut Outcomes) {
         let Some(mut queued) = self.queue.pop_front() else {
             return;
@@ -230,7 +229,7 @@ impl MessageQueue {
         queued.release(Health::Down, outcomes);
     }
 
-    /// Begins the next call, unless one is in flight or there is nothing to say.
+    /// Starts the next call and returns its request, unless one is in flight or there is nothing to send.
     pub fn start_call(&mut self) -> Option<Bytes> {
         if self.call.is_some() {
             return None;
@@ -276,7 +275,7 @@ impl MessageQueue {
         };
         let has_responded = matches!(result, CallOutcome::Response(_));
         match (call, result) {
-            // A node of an earlier release knows neither of these two calls, and says so.
+            // Any response completes these two calls, since an earlier release rejects both as unknown.
             (Call::AfterScript(index), CallOutcome::Response(_)) => self.script_index = index,
             (Call::Gap(Some(gap)), CallOutcome::NotSent | CallOutcome::NoResponse) => {
                 self.add_gap(gap)
@@ -317,18 +316,18 @@ impl MessageQueue {
         }
     }
 
-    /// The node has not answered another call in time. It is probed with the next tick.
+    /// Marks the node as suspect after an unrelated call timed out. The next tick probes it.
     pub fn suspect(&mut self, outcomes: &mut Outcomes) {
         self.degrade(Health::Suspect, outcomes);
     }
 
-    /// The node is no member any more.
+    /// Releases all publishers and empties the queue, when the node leaves the cluster.
     pub fn close(&mut self, outcomes: &mut Outcomes) {
         self.degrade(Health::Down, outcomes);
         *self = MessageQueue::new(self.is_witness);
     }
 
-    /// Looks at how long the call in flight has taken.
+    /// Degrades the node's health if the call in flight is overdue.
     pub fn tick(&mut self, outcomes: &mut Outcomes) {
         let Some((_, since, bytes)) = &self.call else {
             return;
@@ -346,7 +345,7 @@ impl MessageQueue {
 mod tests {
     use super::*;
 
-    /// Publishes one message, whose publisher waits for the count. Answers what its core is told at once.
+    /// Publishes one message whose publisher waits for the count. Returns the immediate outcomes.
     fn publish(queue: &mut MessageQueue, bytes: usize, script_index: u64) -> Outcomes {
         let (mut published, mut outcomes) = (Published::default(), Outcomes::default());
         published.add_internal(b"channel", &vec![0; bytes]);
@@ -357,7 +356,7 @@ mod tests {
         outcomes
     }
 
-    /// Makes the next call end so. Answers its kind.
+    /// Makes the next call and ends it with `result`. Returns its kind and outcomes.
     fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (u8, Outcomes) {
         let (kind, mut outcomes) = (queue.start_call().unwrap()[0], Outcomes::default());
         assert_eq!(queue.start_call(), None, "one at a time");

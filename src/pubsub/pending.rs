@@ -9,22 +9,22 @@ use futures::channel::oneshot;
 
 use super::published::each_command;
 
-/// Who wants to know.
+/// The recipient of a message's receiver count.
 pub enum Publisher {
-    /// A connection of this core, and the place of its reply.
+    /// A connection of this core, and the sequence number of its reply.
     Client { id: u64, seq: u32 },
-    /// Another node, and the message's place in what it sent.
+    /// Another node, and the message's index in its batch.
     Peer { batch: Rc<PeerBatch>, index: usize },
 }
 
 struct PendingPublish {
     publisher: Publisher,
     receivers: u64,
-    /// Cores, and the other nodes as one, that have not said it.
+    /// Outstanding counts: one per core, and one for all other nodes together.
     missing: usize,
 }
 
-/// What one core waits for.
+/// One core's messages that wait for receiver counts.
 #[derive(Default)]
 pub(super) struct PendingPublishes {
     last: u64,
@@ -37,7 +37,7 @@ impl PendingPublishes {
         self.last + 1
     }
 
-    /// The next message was heard by so many here, and `missing` others are asked.
+    /// Registers the next message, which has `receivers` on this core and waits for `missing` more counts.
     pub fn register(&mut self, publisher: Publisher, receivers: u64, missing: usize) {
         self.last += 1;
         let pending = PendingPublish {
@@ -48,7 +48,7 @@ impl PendingPublishes {
         self.messages.insert(self.last, pending);
     }
 
-    /// Takes a count. With the last one of a message, gives back who asked, and how many heard it.
+    /// Adds a count. After a message's last count, returns its publisher and the total.
     pub fn add_count(&mut self, number: u64, count: u64) -> Option<(Publisher, u64)> {
         let pending = self.messages.get_mut(&number)?;
         pending.receivers += count;
@@ -61,8 +61,7 @@ impl PendingPublishes {
     }
 }
 
-/// Messages that came from another node at a time. It is answered once each was counted: a u32 for
-/// each, little-endian.
+/// A batch of messages from another node. Once all are counted, the response is a little-endian u32 for each.
 pub struct PeerBatch {
     counts: RefCell<Vec<u64>>,
     missing: Cell<usize>,
@@ -70,7 +69,7 @@ pub struct PeerBatch {
 }
 
 impl PeerBatch {
-    /// How many messages there are in `commands`; `None` where there is none, or they are cut.
+    /// The number of messages in `commands`. `None` if it is empty or malformed.
     pub fn messages_in(commands: &[u8]) -> Option<usize> {
         let mut count = 0;
         let is_valid = each_command(commands, |_, _| count += 1);
@@ -85,7 +84,7 @@ impl PeerBatch {
         })
     }
 
-    /// So many here heard the message at this place.
+    /// Records this node's receiver count for the message at `index`.
     pub fn set_count(&self, index: usize, count: u64) {
         if let Some(receivers) = self.counts.borrow_mut().get_mut(index) {
             *receivers = count;
@@ -98,7 +97,7 @@ impl PeerBatch {
             for count in self.counts.borrow().iter() {
                 bytes.put_u32_le(u32::try_from(*count).unwrap_or(u32::MAX));
             }
-            // Who asked may have given up.
+            // The sender may have timed out.
             let _ = response.send(bytes.freeze());
         }
     }

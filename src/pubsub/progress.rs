@@ -1,5 +1,5 @@
-//! How far a node has come with the messages that log entries produce: those of scripts, and keyspace
-//! notifications. All cores share it.
+//! A node's progress in delivering the messages that log entries produce: script messages and keyspace notifications.
+//! All cores share it.
 //!
 //! A node that starts replays its log, and then catches up with what was committed while it was down. Those
 //! entries publish nothing. They end at the first read index that the node gets, and `SUBSCRIBE` waits for that
@@ -13,13 +13,13 @@ use crate::clock;
 
 const UNKNOWN: u64 = u64::MAX;
 
-/// What becomes of the messages of an entry.
+/// Decides whether an entry's messages are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Age {
     Live,
-    /// It is older than every subscription: they are not delivered.
+    /// The entry is older than every subscription, so its messages are skipped.
     Replayed,
-    /// It may be either: they are dropped.
+    /// The entry may be live or replayed, so its messages are dropped and count as a gap.
     Uncertain,
 }
 
@@ -65,7 +65,7 @@ impl Progress {
         self.0.has_early_subscribers.store(true, SeqCst);
     }
 
-    /// Of the entry at `index`, which the leader stamped with Unix time `stamp_ms`.
+    /// The age of the entry at `index`, which the leader stamped with Unix time `stamp_ms`.
     #[inline]
     pub(super) fn age(&self, index: u64, stamp_ms: u64) -> Age {
         if index > self.0.replay_end.load(SeqCst) {
@@ -85,7 +85,7 @@ impl Progress {
         self.0.delivered_index.fetch_max(index, SeqCst);
     }
 
-    /// What another node must have delivered before a message that is published here now.
+    /// The log index up to which another node must deliver script messages before a message published here now.
     pub fn published_index(&self) -> u64 {
         self.0.published_index.load(SeqCst)
     }

@@ -2,16 +2,16 @@
 
 use crate::resp::encode_bulk;
 
-/// Memory that is kept from turn to turn, in bytes.
+/// Buffer capacity retained between iterations.
 const RETAINED_BYTES: usize = 1024 * 1024;
 
 /// Messages, the oldest first.
 #[derive(Default)]
 pub struct Pushes {
-    /// One after the other, as RESP2 has them.
+    /// The messages, concatenated in RESP2 encoding.
     bytes: Vec<u8>,
     clients: Vec<u64>,
-    /// Where each message ends, and its clients.
+    /// Each message's end offsets in `bytes` and `clients`.
     ends: Vec<(usize, usize)>,
 }
 
@@ -27,7 +27,7 @@ impl Pushes {
         self.end(clients);
     }
 
-    /// Adds a message that is written already.
+    /// Adds an already encoded message.
     pub fn add_encoded(&mut self, message: &[u8], clients: impl IntoIterator<Item = u64>) {
         self.bytes.extend_from_slice(message);
         self.end(clients);
@@ -43,7 +43,7 @@ impl Pushes {
         self.ends.is_empty()
     }
 
-    /// Bytes that wait.
+    /// The queued bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -60,7 +60,6 @@ impl Pushes {
         }
     }
 
-    /// Forgets all.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(RETAINED_BYTES);

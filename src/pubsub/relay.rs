@@ -1,14 +1,14 @@
 //! The cluster pub/sub relay: messages to and from the other nodes, on the Raft core.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of a call | then | response |
 //! |---|---|---|
-//! | 10 published | `PUBLISH` and `SPUBLISH` commands, as `command::mutation` lays them out | 0, how many hear each: u32 |
-//! | 11 audience | a question, see `channel_counts.rs` | 0, its answer |
+//! | 10 published | `PUBLISH` and `SPUBLISH` commands, encoded as mutations | 0, each one's receiver count: u32 |
+//! | 11 channel counts | a query, see `channel_counts.rs` | 0, the counts |
 //! | 14 gap | what was dropped for this node, see `gap.rs` | 0 |
 //! | 15 after script | a log index: u64 | 0, once this node has delivered what scripts published up to there |
 //!
-//! To each node there is one call at a time; what is published meanwhile goes with the next. When publishers
-//! wait, and when messages are dropped: `peer_queue.rs`.
+//! One call per node is in flight; messages published meanwhile go into the next. `peer_queue.rs` defines when
+//! publishers wait and when messages are dropped.
 //!
 //! Invariants
 //! - Each node gets the messages in order, or learns of a gap. None is repeated.
@@ -43,37 +43,37 @@ pub const CHANNEL_COUNTS: u8 = 11;
 pub const GAP: u8 = 14;
 pub const AFTER_SCRIPT: u8 = 15;
 
-/// The node's part in pub/sub between nodes; on the Raft core.
+/// Relays pub/sub messages between this node and the others. Runs on the Raft core.
 pub struct Relay {
     group: Group,
     transport: Transport,
     address: NodeAddress,
     parker: Parker,
-    /// What this node's cores share.
+    /// The state shared by this node's cores.
     cores: OnceCell<(SubscriberFilter, Progress)>,
     /// By node id.
     peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
-    /// The membership that these are of.
+    /// Log index of the membership that `peers` reflects.
     membership: Cell<Option<u64>>,
     /// In a partitioned cluster: the group, id and address of every node.
     groups: RefCell<Vec<(u16, u64, NodeAddress)>>,
     inbox: RefCell<Inbox>,
 }
 
-/// What the core's main task is to take.
+/// Work for the core's main task.
 #[derive(Default)]
 pub struct Inbox {
-    /// What became of the messages of this node's cores.
+    /// The outcomes of messages that this node's cores published.
     pub outcomes: Outcomes,
-    /// What other nodes have dropped for this one. It precedes `published`.
+    /// Gaps that other nodes reported. They must be handled before `published`.
     pub gaps: Vec<Gap>,
-    /// Commands that another node published, and where its answer goes.
+    /// Batches from other nodes, each with its response channel.
     pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
-    /// What another node asks.
+    /// `PUBSUB` queries from other nodes.
     pub queries: Vec<(Query, PeerResponder)>,
 }
 
-/// Takes the answer to a question of another node.
+/// The response channel for another node's query.
 #[derive(Debug, Clone)]
 pub struct PeerResponder(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
 
@@ -98,12 +98,12 @@ impl Relay {
         }
     }
 
-    /// Takes what this node's cores share. Once, before they serve.
+    /// Attaches the cores' shared state. Called before they serve; only the first call has an effect.
     pub(super) fn attach(&self, filter: SubscriberFilter, progress: Progress) {
         self.cores.get_or_init(|| (filter, progress));
     }
 
-    /// Takes what there is for the main task, which was woken.
+    /// Takes the pending work for the main task.
     pub fn take_inbox(&self) -> Inbox {
         self.inbox.take()
     }
@@ -115,7 +115,7 @@ impl Relay {
         has_outcomes || has_messages || !inbox.queries.is_empty()
     }
 
-    /// Has messages reach these nodes too, each given with its group and its id.
+    /// Sets the nodes of all groups, by group, id and address, so that messages reach them too.
     pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
         self.groups.replace(nodes);
         self.membership.set(None);
@@ -123,8 +123,8 @@ impl Relay {
 
     /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
     ///
-    /// Each address stands once, and this node's not at all. An outdated map or membership has a wiped node under its old
-    /// id, and it would get each message twice.
+    /// Each address appears once, and this node's never. An outdated map or membership can list a wiped node under its
+    /// old id too, which would get each message twice.
     fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
         let (state, local_group) = (self.group.state(), self.group.id());
         let groups = self.groups.borrow();
@@ -148,7 +148,7 @@ impl Relay {
         others
     }
 
-    /// Follows the membership, where it has changed.
+    /// Updates the peers if the membership has changed.
     fn refresh_peers(&self) {
         let membership = self.group.membership_index();
         if self.membership.replace(membership) == membership {
@@ -186,7 +186,7 @@ impl Relay {
         self.peers.borrow().values().cloned().collect()
     }
 
-    /// Changes a node's queue, and wakes the main task for what comes of it.
+    /// Changes a node's queue, and wakes the main task if that produced work.
     fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut MessageQueue, &mut Outcomes)) {
         change(
             &mut peer.queue.borrow_mut(),
@@ -217,7 +217,7 @@ impl Relay {
         }
     }
 
-    /// Makes the calls to one node, as long as there is something for it and it answers.
+    /// Sends calls to one node until its queue is empty or a call fails.
     fn call(self: &Rc<Self>, peer: Rc<Peer>) {
         let mut next = peer.queue.borrow_mut().start_call();
         if next.is_none() {
@@ -249,14 +249,15 @@ impl Relay {
         }
     }
 
-    /// Takes the word of another node that it has dropped messages for this one.
+    /// Handles another node's report that it dropped messages for this one.
     pub fn handle_gap(&self, gap: &[u8]) -> Option<Bytes> {
         self.inbox.borrow_mut().gaps.push(Gap::read(gap)?);
         self.parker.notify();
         Some(ok())
     }
 
-    /// Answers once the messages of scripts up to a log index are delivered here, or nobody listens.
+    /// Responds once script messages up to a log index are delivered here, there is no subscriber, or the wait times
+    /// out.
     pub fn after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
         let index = u64::from_le_bytes(index.try_into().ok()?);
         let (filter, progress) = self.cores.get()?.clone();
@@ -272,7 +273,7 @@ impl Relay {
         }))
     }
 
-    /// Takes what another node published. It is answered once it was counted.
+    /// Handles another node's messages. Responds once their receivers are counted.
     pub fn handle_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
         let (response, counted) = oneshot::channel();
         self.inbox.borrow_mut().published.push((commands, response));
@@ -280,7 +281,7 @@ impl Relay {
         await_response(counted)
     }
 
-    /// Takes a question of another node.
+    /// Handles another node's query for subscriber counts.
     pub fn handle_query(&self, request: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
         let query = Query::read(request)?;
         let (response, found) = oneshot::channel();
@@ -290,8 +291,8 @@ impl Relay {
         Some(await_response(found))
     }
 
-    /// Asks the other nodes who is listened to, those that answer in time. A census counts the others as
-    /// unreachable, and does not wait for one that is known to be silent.
+    /// Collects subscriber counts from the nodes that respond in time. A script's query counts the others as
+    /// unreachable, and skips nodes known to be unresponsive.
     pub async fn channel_counts(&self, query: Query) -> ChannelCounts {
         let mut request = vec![CHANNEL_COUNTS];
         query.write(&mut request);
@@ -324,7 +325,7 @@ impl Relay {
     }
 }
 
-/// What the main task says, behind "done".
+/// Waits for the main task's payload and prefixes it with the success code.
 fn await_response(result: oneshot::Receiver<Bytes>) -> LocalBoxFuture<'static, Bytes> {
     Box::pin(async move {
         match result.await {
@@ -343,7 +344,7 @@ impl PeerResponder {
         if let Some(response) = self.0.take() {
             let mut bytes = Vec::new();
             counts.write(&mut bytes);
-            // Who asked may have given up.
+            // The sender may have timed out.
             let _ = response.send(bytes.into());
         }
     }

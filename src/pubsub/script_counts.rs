@@ -1,4 +1,4 @@
-//! Counts subscribers before a script that may publish is proposed. What the counts are for: [`subscriber_counts`].
+//! Counts subscribers before a script that may publish is proposed. See [`subscriber_counts`] for how the counts are used.
 //!
 //! The request stays in its connection's input until the other cores and nodes have answered, so the counts
 //! cover every subscription that was confirmed before it was sent.
@@ -17,7 +17,7 @@ use super::subscriptions::Kind;
 #[derive(Clone, Copy)]
 pub enum Scripts<'s> {
     One(&'s Spec, Args<'s>),
-    /// Those of a transaction, except in eventual databases, which wait for no other node.
+    /// The scripts in a transaction, except those in eventual databases, which wait for no other node.
     Queued(&'s Transaction),
 }
 
@@ -41,7 +41,8 @@ impl Scripts<'_> {
 }
 
 impl PubSub {
-    /// Leaves the counts for `scripts` in [`Client::subscriber_counts`], if they need any. False while they are missing.
+    /// Stores the counts for `scripts` in [`Client::subscriber_counts`], if they need any. Returns false while they are
+    /// pending.
     ///
     /// `send_query` sends a query to the given cores and to the other nodes, and returns its number for
     /// [`ChannelCounts::complete_script_counts`].
@@ -90,14 +91,14 @@ impl PubSub {
         is_local
     }
 
-    /// The catalog has changed, and with it perhaps its scripts.
+    /// Clears the cache of which scripts publish, after a catalog change.
     pub fn clear_script_cache(&mut self) {
         self.detector.invalidate();
     }
 }
 
 impl ChannelCounts {
-    /// Gives these counts to a client that waits for the answer to query `number`.
+    /// Gives these counts to a client that waits for the response to query `number`.
     pub fn complete_script_counts(&self, client: &mut Client, number: u64) {
         if let Some(pending) = client
             .subscriber_counts

@@ -9,24 +9,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::slot::SLOTS;
 
-/// Those of all cores.
+/// The filters of all cores.
 #[derive(Clone)]
 pub struct SubscriberFilter(Arc<[CoreFilter]>);
 
 struct CoreFilter {
-    /// A bit for each slot in which somebody listens to a channel.
+    /// A bit for each slot that has a subscribed channel.
     slots: [AtomicU64; SLOTS / 64],
-    /// Somebody listens to a pattern.
+    /// Whether the core has any pattern subscription.
     patterns: AtomicBool,
-    /// Somebody listens to a channel of any slot.
+    /// Whether the core has any channel subscription.
     channels: AtomicBool,
 }
 
-/// One core's own, which it alone changes.
+/// A core's write handle to its filter.
 pub(super) struct FilterWriter {
     filter: SubscriberFilter,
     core: usize,
-    /// Channels that are listened to, by slot.
+    /// The number of subscribed channels in each slot.
     slots: HashMap<u16, u32>,
 }
 
@@ -40,8 +40,7 @@ impl SubscriberFilter {
         SubscriberFilter((0..cores).map(|_| none()).collect())
     }
 
-    /// Whether somebody on `core` may listen to a channel of this slot; to a shard channel, no pattern
-    /// does.
+    /// Whether `core` may have a subscriber for a channel in this slot. Patterns never match shard channels.
     #[inline]
     pub(super) fn may_match(&self, core: usize, slot: u16, is_shard: bool) -> bool {
         let filter = &self.0[core];
@@ -71,7 +70,7 @@ impl FilterWriter {
         &self.filter
     }
 
-    /// Somebody here listens to one more channel of this slot.
+    /// Records a newly subscribed channel in this slot.
     pub fn add_channel(&mut self, slot: u16) {
         let count = self.slots.entry(slot).or_default();
         *count += 1;
@@ -84,7 +83,7 @@ impl FilterWriter {
         }
     }
 
-    /// Nobody here listens any more to a channel of this slot.
+    /// Records that a channel in this slot lost its last subscriber.
     pub fn remove_channel(&mut self, slot: u16) {
         if let Some(count) = self.slots.get_mut(&slot) {
             *count -= 1;

@@ -15,11 +15,10 @@ use super::gap::Gap;
 use super::patterns::Patterns;
 use super::subscriber_filter::{FilterWriter, SubscriberFilter};
 
-/// Connections by the numbers that [`Clients`](crate::client::Clients) knows them by, the first to listen
-/// first.
+/// Subscribers by their ids in [`Clients`](crate::client::Clients), in insertion order.
 pub(super) type Ids = IndexSet<u64>;
 
-/// What can be listened to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// `SUBSCRIBE`
@@ -30,7 +29,7 @@ pub enum Kind {
     Shard,
 }
 
-/// What one connection listens to, by [`Kind`].
+/// One connection's subscriptions, by [`Kind`].
 type Names = [IndexSet<Arc<[u8]>>; 3];
 
 pub(super) struct Subscriptions {
@@ -38,12 +37,12 @@ pub(super) struct Subscriptions {
     shards: HashMap<Arc<[u8]>, Ids>,
     patterns: Patterns,
     names: HashMap<u64, Names>,
-    /// When each of these began to listen.
+    /// When each connection first subscribed.
     since: HashMap<u64, Instant>,
-    /// The names of connections that are gone and still stand above.
+    /// Subscriptions of closed connections that are still in the maps above.
     pending_removal: Vec<(u64, Names)>,
     filter: FilterWriter,
-    /// The subscriptions that may receive keyspace notifications.
+    /// The number of subscriptions that may receive keyspace notifications.
     pub notified: usize,
 }
 
@@ -58,7 +57,6 @@ fn may_be_notified(kind: Kind, name: &[u8]) -> bool {
 }
 
 impl Subscriptions {
-    /// Nobody on `core` listens.
     pub fn new(core: usize, filter: SubscriberFilter) -> Subscriptions {
         Subscriptions {
             channels: HashMap::new(),
@@ -83,10 +81,10 @@ impl Subscriptions {
         }
     }
 
-    /// Connection `id` listens from now on. Answers whether it did not before.
+    /// Subscribes connection `id`. Returns whether the subscription is new.
     ///
     /// # Errors
-    /// A pattern that cannot be compared.
+    /// The pattern is too long or too complex.
     pub fn subscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> Result<bool, PatternError> {
         let subscribed = self.names.get(&id);
         if subscribed.is_some_and(|subscribed| subscribed[kind as usize].contains(name)) {
@@ -109,7 +107,7 @@ impl Subscriptions {
         Ok(true)
     }
 
-    /// Connection `id` does not listen any more. Answers whether it did.
+    /// Unsubscribes connection `id`. Returns whether it was subscribed.
     pub fn unsubscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> bool {
         let Some(subscribed) = self.names.get_mut(&id) else {
             return false;
@@ -142,15 +140,14 @@ impl Subscriptions {
         }
     }
 
-    /// Connection `id` is gone. What it listened to goes with [`Subscriptions::clean_up`].
+    /// Removes connection `id`. Its subscriptions are removed later by [`Subscriptions::clean_up`].
     pub fn remove_client(&mut self, id: u64) {
         self.since.remove(&id);
         self.pending_removal
             .extend(self.names.remove(&id).map(|names| (id, names)));
     }
 
-    /// Takes out what gone connections listened to, `names_max` names at most. Answers whether there are
-    /// more.
+    /// Removes up to `names_max` subscriptions of closed connections. Returns whether more remain.
     pub fn clean_up(&mut self, names_max: usize) -> bool {
         let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
         for _ in 0..names_max {
@@ -171,18 +168,17 @@ impl Subscriptions {
         self.names.contains_key(&id)
     }
 
-    /// Whether there is something to clear up.
     pub fn needs_cleanup(&self) -> bool {
         !self.pending_removal.is_empty()
     }
 
-    /// What connection `id` listens to.
+    /// The names that connection `id` is subscribed to.
     pub fn names(&self, id: u64, kind: Kind) -> Vec<Arc<[u8]>> {
         let names = self.names.get(&id).map(|names| &names[kind as usize]);
         names.into_iter().flatten().cloned().collect()
     }
 
-    /// Calls `found` for those who listen to a channel, and then for each pattern that matches it.
+    /// Calls `found` with a channel's direct subscribers, and then with those of each matching pattern.
     #[inline]
     pub fn each(&self, is_shard: bool, channel: &[u8], mut found: impl FnMut(Option<&[u8]>, &Ids)) {
         let exact = if is_shard {
@@ -215,7 +211,7 @@ impl Subscriptions {
         found
     }
 
-    /// The subscribers of `channels`, which are distinct, and whether there are others.
+    /// Counts the subscribers of `channels`, which must be distinct, and records whether other subscriptions exist.
     fn script_counts(&self, channels: &[Vec<u8>]) -> ChannelCounts {
         let mut counts = ChannelCounts::default();
         let mut add = |kind: CountKind, channel: &[u8], count: usize| {
@@ -248,7 +244,6 @@ impl Subscriptions {
         counts
     }
 
-    /// How much is listened to.
     pub fn stats(&self) -> SubscriptionStats {
         let mut stats = SubscriptionStats {
             clients: self.names.len(),
@@ -263,7 +258,7 @@ impl Subscriptions {
         stats
     }
 
-    /// Names that are listened to, each with by how many.
+    /// The subscriber count of each name that the query covers.
     pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
         let mut counts = ChannelCounts::default();
         let mut add = |name: &[u8], ids: &Ids| counts.set(name, ids.len() as u64);
@@ -343,7 +338,7 @@ mod tests {
         assert!(!subscriptions.unsubscribe(1, Kind::Channel, b"a"));
         assert!(!subscriptions.unsubscribe(9, Kind::Pattern, b"a*"));
         assert_eq!(subscriptions.stats().clients, 2);
-        // One that is gone is taken out name by name.
+        // A closed connection's subscriptions are removed incrementally.
         for name in 0..10u8 {
             subscriptions.subscribe(2, Kind::Channel, &[name]).unwrap();
         }

@@ -1,4 +1,4 @@
-//! The two seams below and above a group: who applies what is agreed on, and who keeps its vote.
+//! The traits that a group's owner implements: the state machine and the vote store.
 
 use std::io;
 
@@ -13,32 +13,31 @@ use crate::log::Position;
 /// A checkpoint's content on its way between nodes: opaque chunks, in order.
 pub type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
 
-/// What identifies a complete checkpoint.
+/// Identifies a complete checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointMeta {
     /// The checkpoint is the state after exactly this entry.
     pub position: Position,
-    /// The newest membership at or before `position`, as [`Applier::skip`] handed it over. Empty
-    /// where there was none.
+    /// The newest membership at or before `position`, as passed to [`Applier::skip`]. Empty if there was none.
     pub membership: Bytes,
 }
 
-/// Applies what a group has agreed on. Lives on the group's executor; nothing here is `Send`.
+/// Applies a group's committed entries. Runs on the group's executor; nothing here is `Send`.
 ///
 /// Every committed index is seen exactly once and in order, by [`apply`](Applier::apply), [`part`](Applier::part)
-/// or [`skip`](Applier::skip), beginning behind the checkpoint that the group was started from.
+/// or [`skip`](Applier::skip), starting after the checkpoint that the group was started from.
 pub trait Applier {
-    /// The normal entry at `position` is committed. `tag` is the proposal's, where it was
-    /// proposed through this group since it started. Nothing may be awaited here. A panic stops
-    /// the group as a storage failure does; it does not reach the executor.
+    /// Applies the committed normal entry at `position`. `tag` is set if this member proposed the entry since it
+    /// started. Nothing may be awaited here. A panic stops the group as a storage failure does, and does not reach the
+    /// executor.
     fn apply(&self, position: Position, tag: Option<u64>, payload: Bytes);
 
-    /// A part of a large entry took `position`: the whole comes with the last one. Checkpoints end before the
-    /// first part until then.
+    /// Reports a non-final part of a large payload at `position`. The payload is applied with its last part; until
+    /// then, checkpoints end before the first part.
     fn part(&self, _position: Position) {}
 
-    /// A blank entry or a change of membership took `position`. The newest `membership` has to be
-    /// kept with the next checkpoint; its bytes are opaque.
+    /// Reports a blank or membership entry at `position`. The newest `membership`, which is opaque, must be stored with
+    /// the next checkpoint.
     fn skip(&self, position: Position, membership: Option<Bytes>);
 
     /// As [`skip`](Applier::skip), for a change of membership that is a step of a split.
@@ -66,29 +65,27 @@ pub trait Applier {
     /// The newest complete checkpoint, if there is one.
     fn checkpoint(&self) -> Option<CheckpointMeta>;
 
-    /// Makes a checkpoint at `position`, the last applied one, or behind it, and completes it:
-    /// from then on [`checkpoint`](Applier::checkpoint) names it, also after a crash.
+    /// Writes a complete checkpoint at or after `position`, the last applied one. From then on
+    /// [`checkpoint`](Applier::checkpoint) returns it, even after a crash.
     ///
     /// # Errors
-    /// Whatever kept it from being completed. The previous one then still stands.
+    /// If the checkpoint could not be completed. The previous one remains valid.
     fn build_checkpoint(
         &self,
         position: Position,
     ) -> LocalBoxFuture<'_, io::Result<CheckpointMeta>>;
 
-    /// The newest complete checkpoint with its content, for a node whose log ends before ours
-    /// begins. The content has to stay that checkpoint's however long reading it takes. Nothing is
-    /// read before the first chunk is asked for.
+    /// The newest complete checkpoint with its content, for a node whose log ends before ours starts. The content must
+    /// stay stable however long reading takes. Nothing is read until the first chunk is polled.
     fn export(&self) -> Option<(CheckpointMeta, Chunks)>;
 
-    /// Takes in a checkpoint that another node sends, beside the state, which does not change.
-    /// What this resolves to stands for it, for [`install`](Applier::install); dropped instead,
-    /// the checkpoint is given up. Where nothing is done here, it is received while it is
-    /// installed.
+    /// Stages a checkpoint from another node without changing the state. Pass the result to
+    /// [`install`](Applier::install), or drop it to discard the checkpoint. By default nothing is staged, and the
+    /// chunks are received during the install.
     ///
     /// # Errors
-    /// It did not come to its end, or is damaged, or the disk fails: nothing has changed, and the
-    /// group goes on. One at a time: `WouldBlock` for another.
+    /// If the checkpoint is incomplete or corrupt, or the disk fails; `WouldBlock` if another one is being received.
+    /// The state is unchanged, and the group keeps running.
     fn receive(
         &self,
         _meta: CheckpointMeta,
@@ -97,11 +94,10 @@ pub trait Applier {
         Box::pin(ready(Ok(chunks)))
     }
 
-    /// Replaces the whole state by a received checkpoint, durably, before it resolves. Applying
-    /// goes on behind `meta.position`.
+    /// Durably replaces the entire state with a received checkpoint. Applying continues after `meta.position`.
     ///
     /// # Errors
-    /// Stop the group: a half replaced state must not be served.
+    /// Any error stops the group: a half-replaced state must not be served.
     fn install(&self, meta: CheckpointMeta, chunks: Chunks) -> LocalBoxFuture<'_, io::Result<()>>;
 
     /// The proposal with this tag will not be applied here under this tag: it was refused
@@ -111,10 +107,10 @@ pub trait Applier {
     fn failed(&self, tag: u64, reason: Unavailable);
 }
 
-/// Keeps a node's vote: the term, who got its vote in it, and whether that one leads.
+/// Persists a node's vote: the term, the candidate, and whether that candidate was elected.
 pub trait VoteStore {
-    /// Keeps `vote`, opaque and of a few dozen bytes, in place of the last. It is on disk, at any
-    /// level of durability, when the future resolves.
+    /// Replaces the stored vote with `vote`, a few dozen opaque bytes. It is on disk when the future resolves, at any
+    /// durability level.
     fn save(&self, vote: Bytes) -> LocalBoxFuture<'_, io::Result<()>>;
 
     /// The vote saved last.

@@ -6,11 +6,11 @@
 //! node              id u64 | length u16 | address | length u16 | zone | kind
 //! kind              0; or 1: a witness; or 2 | group u16: it leaves in a split (cluster version 2);
 //!                   or 3 | group u16 | epoch u32: in one that can be aborted (cluster version 3)
-//! kept membership   2 | known u8 | term u64 | leader u64 | index u64 | membership
+//! stored membership 2 | known u8 | term u64 | leader u64 | index u64 | membership
 //! ```
 //!
-//! A membership has one config, or two while it changes. A node in no config is a learner. A kept
-//! membership is one with the position it was logged at; `known` is 0 where it has none.
+//! A membership has one config, or two while it changes. A node in no config is a learner. A stored membership includes
+//! its log position; `known` is 0 if it has none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,7 +37,7 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no vote.
+/// `InvalidData` if the bytes are not a vote.
 pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
     let mut fields = Fields::versioned(bytes, "vote")?;
     let leader_id = LeaderId {
@@ -82,7 +82,7 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
     }
 }
 
-/// A longer one has no meaning to anybody; it is cut rather than misread.
+/// Writes length-prefixed text. Text beyond `u16::MAX` bytes is truncated, so that the length cannot wrap.
 fn put_text(out: &mut BytesMut, text: &str) {
     let text = &text.as_bytes()[..text.len().min(usize::from(u16::MAX))];
     out.put_u16_le(text.len() as u16);
@@ -90,7 +90,7 @@ fn put_text(out: &mut BytesMut, text: &str) {
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no membership, or one whose voters are not among its nodes.
+/// `InvalidData` if the bytes are not a membership, or a voter is missing from its nodes.
 pub(super) fn decode_membership(bytes: &[u8]) -> io::Result<Membership> {
     let mut fields = Fields::versioned(bytes, "membership")?;
     let mut configs = Vec::new();
@@ -146,10 +146,10 @@ pub(super) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
     out.freeze()
 }
 
-/// Empty bytes are the membership of a group that has none yet.
+/// Empty input decodes to the empty membership of an uninitialized group.
 ///
 /// # Errors
-/// `InvalidData` where the bytes are no kept membership.
+/// `InvalidData` if the bytes are not a stored membership.
 pub(super) fn decode_stored_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
     if bytes.is_empty() {
         return Ok(StoredMembership::default());
@@ -175,7 +175,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Of bytes that carry no version of their own.
+    /// A reader for bytes without a version prefix.
     pub(super) fn new(bytes: &'a [u8], what: &'static str) -> Self {
         Fields { bytes, what }
     }
@@ -227,7 +227,7 @@ impl<'a> Fields<'a> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// 0 or 1.
+    /// Reads a boolean, which must be 0 or 1.
     pub(super) fn flag(&mut self) -> io::Result<bool> {
         match self.u8()? {
             0 => Ok(false),
@@ -236,7 +236,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Everything that is left.
+    /// The unread bytes.
     pub(super) fn rest(&self) -> &'a [u8] {
         self.bytes
     }

@@ -18,7 +18,7 @@ use super::tests::{MemoryLog, MemoryVotes, TestApplier};
 use super::types::Types;
 use crate::log::{Backend, Log, Options};
 
-/// What a store needs to be kept until its test is over: a temporary directory, for instance.
+/// A resource that must outlive a store's test, such as a temporary directory.
 pub type Guard = Box<dyn Any + Send + Sync>;
 
 /// A fresh, empty log and vote store.
@@ -49,7 +49,7 @@ where
 /// Runs the suite on an executor of its own. `make` is called on it, once for each of its tests.
 ///
 /// # Panics
-/// Where a test fails.
+/// If a test fails.
 pub fn log_suite<F>(make: F)
 where
     F: Fn() -> LocalBoxFuture<'static, TestStores> + Send + Sync,

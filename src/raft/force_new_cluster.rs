@@ -1,10 +1,9 @@
 //! Recovery from permanent quorum loss: forces a new group from one member's disk.
 //!
-//! The survivor becomes the only voter, under a fresh node id. One more record at the end of its log, in a
-//! new term, says so. Old members keep addressing the old id and cannot reach it: whatever they still
-//! commit among themselves is a separate history.
+//! The survivor becomes the only voter, under a new node id, through a membership entry appended in a new term. Old
+//! members keep addressing the old id and cannot reach it: whatever they still commit is a separate history.
 //!
-//! Not done here: deciding whether it is safe. Writes acknowledged without this member are lost.
+//! The caller decides whether this is safe. Writes acknowledged without this member are lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,29 +25,29 @@ use super::types::{
 /// The Raft state on one member's disk.
 #[derive(Debug, Clone)]
 pub struct SurvivorState {
-    /// The last entry; `None` where there never was one.
+    /// The last entry; `None` if there never was one.
     pub end: Option<Position>,
-    /// The last payload that was proposed, where the log still has it.
+    /// The last proposed payload, if the log still has it.
     pub last_payload: Option<Bytes>,
     membership: StoredMembership,
     /// The addresses of all nodes that have been members, as far back as the log goes.
     pub addresses: BTreeSet<String>,
 }
 
-/// What a recovered group begins with.
+/// The initial state of a recovered group.
 pub struct RecoveryPlan {
     pub group: u16,
-    /// Not below that of the log.
+    /// Must not be lower than the log's epoch.
     pub epoch: u32,
     /// An entry that is applied before any client is served.
     pub payload: Option<Bytes>,
 }
 
 impl SurvivorState {
-    /// Reads the log from its beginning to its end. The group must not run.
+    /// Scans the entire log. The group must not be running.
     ///
     /// # Errors
-    /// As the disk, or where what it has is none of ours.
+    /// On an I/O error or malformed data.
     pub async fn read(
         log: &dyn Log,
         checkpoint: Option<&CheckpointMeta>,
@@ -77,7 +76,7 @@ impl SurvivorState {
                         state
                             .addresses
                             .extend(membership.nodes().map(|(_, node)| node.addr.clone()));
-                        // That of the checkpoint may be newer than a log that ends before it.
+                        // The checkpoint's membership may be newer, if the log ends before the checkpoint.
                         let known = *state.membership.log_id();
                         if known.is_none_or(|known| known < at) {
                             state.membership = StoredMembership::new(Some(at), membership);
@@ -90,7 +89,7 @@ impl SurvivorState {
         Ok(state)
     }
 
-    /// Who had a vote.
+    /// The voters of the last membership.
     pub fn voters(&self) -> Vec<Member> {
         let voters = self.membership.voter_ids().map(|id| {
             let node = self.membership.get_node(&id);
@@ -108,7 +107,7 @@ impl SurvivorState {
             .collect()
     }
 
-    /// Whether these are enough to elect a leader.
+    /// Whether the `present` nodes can elect a leader.
     pub fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
         let configs = self.membership.get_joint_config();
         let has_majority =
@@ -116,11 +115,11 @@ impl SurvivorState {
         !configs.is_empty() && configs.iter().all(has_majority)
     }
 
-    /// Makes `member`, whose id is a new one, the only voter of a group that has all that is here. Cut short,
-    /// it may be made again with another id.
+    /// Makes `member`, which must have a new id, the only voter of a group with all of this node's data. If
+    /// interrupted, it can be repeated with another id.
     ///
     /// # Errors
-    /// As the disk.
+    /// On an I/O error, or if the node already has a term of a later group or epoch.
     pub async fn force_new_cluster(
         &self,
         log: &dyn Log,
@@ -150,7 +149,7 @@ impl SurvivorState {
             leader: member.id,
             index: self.end.map_or(0, |end| end.index + 1),
         };
-        // As a leader leaves its disk that has written one entry.
+        // Leave the disk like that of an elected leader that has written one entry.
         let vote = Vote {
             leader_id: LeaderId {
                 term,

@@ -1,4 +1,4 @@
-//! A Raft group's handle: start it, propose to it, read, change its members, ask how it stands.
+//! The handle of a Raft group: start, proposals, reads, membership changes and status.
 
 mod apply_lag;
 mod confirm_leader;
@@ -71,24 +71,22 @@ pub struct Group {
 }
 
 impl Group {
-    /// Hands `payload` to the group and returns at once.
+    /// Proposes `payload` and returns immediately.
     ///
-    /// `Ok` means that this proposal's end will be told: [`Applier::apply`] with `tag`, or
-    /// [`Applier::failed`] with it. Proposals of one group are logged in the order they were made.
-    /// `sync` says whether it counts on this node only once it is on disk. `tag` is the caller's
-    /// and should not repeat among those in flight. What is larger than [`PROPOSAL_PART_BYTES`] takes several
-    /// entries, so that nothing has to wait for all of it at once.
+    /// After `Ok`, either [`Applier::apply`] or [`Applier::failed`] is called with `tag`, which should be unique among
+    /// the proposals in flight. Proposals are logged in order. With `sync`, this node counts the entry only once it is
+    /// on disk. A payload larger than [`PROPOSAL_PART_BYTES`] is split over several entries, so that no step has to
+    /// wait for all of it.
     ///
     /// # Errors
-    /// Nothing was proposed and nothing more will be heard of `tag`. [`Unavailable::Busy`] when
-    /// too many are in flight, [`Unavailable::NoLeader`] while leadership is handed over,
+    /// Nothing was proposed and the applier will not see `tag`. [`Unavailable::Busy`] when
+    /// too many are in flight, [`Unavailable::NoLeader`] while leadership is transferred,
     /// [`Unavailable::Poisoned`] after a storage failure, [`Unavailable::Stopping`].
     pub fn propose(&self, tag: u64, payload: Bytes, sync: bool) -> Result<(), Unavailable> {
         self.propose_in(self.leadership().term, tag, payload, sync)
     }
 
-    /// As [`propose`](Group::propose), where this node still leads in `term` when the group comes
-    /// to it: logged in that term, or not at all.
+    /// As [`propose`](Group::propose), but the entry is logged in `term` or not at all.
     ///
     /// # Errors
     /// As [`propose`](Group::propose).
@@ -136,7 +134,7 @@ impl Group {
         )
     }
 
-    /// Puts one entry into the core's queue.
+    /// Puts one entry into the queue of openraft's core.
     fn submit_part(
         &self,
         term: u64,
@@ -167,30 +165,30 @@ impl Group {
     /// is applied here. Before that, state read here may be older than what was acknowledged.
     ///
     /// # Errors
-    /// Where the group stopped instead.
+    /// If the group stopped first.
     pub async fn wait_leader_and_recovered(&self) -> Result<(), Unavailable> {
         let wait = self.raft.wait(None);
         let has_leader = wait.metrics(|now| now.current_leader.is_some(), "a leader is known");
         has_leader.await.map_err(|_| self.stop_reason())?;
-        // A node whose whole log is in its checkpoint counts as recovered without any leader: this
-        // alone would not do.
+        // This wait alone is not enough: a node whose checkpoint covers its entire log counts as recovered without a
+        // leader.
         let recovered = self.raft.wait_for_recovery(None).await;
         recovered.map(|_metrics| ()).map_err(|_| self.stop_reason())
     }
 
-    /// Has the applier complete a checkpoint, then forgets the log that it covers.
+    /// Has the applier write a checkpoint, then purges the log that it covers.
     ///
-    /// The log goes soon after this resolves, but for what followers lack that can be reached, see
-    /// `retention`; a follower that is further behind receives the checkpoint. One call at a time.
+    /// The purge happens soon after this resolves, but spares the entries that reachable followers still need (see
+    /// `retention`). A follower that lags further receives the checkpoint. Calls must not overlap.
     ///
     /// # Errors
-    /// Where the checkpoint could not be completed: the log stays, the group goes on.
+    /// If the checkpoint could not be completed. The log is kept, and the group keeps running.
     pub async fn checkpoint(&self) -> io::Result<CheckpointMeta> {
         let applied = self.raft.metrics().borrow_watched().last_applied;
         let applied = self.proposals.last_complete.get().or(applied);
         let applied = applied.ok_or_else(|| io::Error::other(NOTHING_APPLIED))?;
         let meta = self.applier.build_checkpoint(applied.into()).await?;
-        // A group that stopped meanwhile purges nothing; the checkpoint stands all the same.
+        // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
         self.raft.trigger().snapshot().await.ok();
         self.start_purge(meta.position.index).await;
         Ok(meta)

@@ -1,6 +1,6 @@
 //! How a log records that its group has split, and which group a term belongs to.
 //!
-//! A split is a membership entry that marks some learners as leaving for a new group. The old group goes on after it.
+//! A split is a membership entry that marks some learners as leaving for a new group. The old group continues after it.
 //! The new group's log has the same entries up to it, then a *fork entry* that makes those learners its voters.
 //!
 //! Each group has its own range of terms, above that of the group it came from. So every Raft message names its group,
@@ -16,10 +16,10 @@ use super::codec;
 use super::member::Member;
 use super::types::{LeaderId, LogId, Membership, Node, Vote};
 
-/// Terms of one group: thirty years of an election a second.
+/// The size of each group's term range: enough for one election per second for thirty years.
 const TERMS_PER_GROUP: u64 = 1_000_000_000;
 
-/// Group ids of one epoch.
+/// The number of group ids per epoch.
 const GROUPS: u64 = 1 << u16::BITS;
 
 /// The highest epoch whose terms fit a `u64`.
@@ -38,21 +38,21 @@ pub fn epoch_of(term: u64) -> u32 {
     (term / TERMS_PER_GROUP / GROUPS) as u32
 }
 
-/// The term of `group` in `epoch` that is [shown](shown_term) as `term` is.
+/// Maps `term` into the range of `group` and `epoch`, keeping its [display value](display_term).
 pub fn term_in(group: u16, epoch: u32, term: u64) -> u64 {
     assert!(epoch <= EPOCH_MAX, "epoch {epoch} is out of range");
     (u64::from(epoch) * GROUPS + u64::from(group)) * TERMS_PER_GROUP + display_term(term)
 }
 
-/// A term as people see it: without its group.
+/// A term as users see it: without its group and epoch.
 pub fn display_term(term: u64) -> u64 {
     term % TERMS_PER_GROUP
 }
 
-/// Keeps this node's vote from a member of the group that it has left, which would adopt the term.
+/// Hides this node's vote from a member of the group that it has left, which would adopt the term.
 ///
 /// # Errors
-/// `local` is of a later group than `sender`.
+/// If `local` belongs to a later group than `sender`.
 pub(super) fn hide_later_group(sender: Vote, local: Vote) -> io::Result<()> {
     match local.leader_id.term / TERMS_PER_GROUP > sender.leader_id.term / TERMS_PER_GROUP {
         true => Err(io::Error::other("this node has left the group in a split")),
@@ -60,7 +60,7 @@ pub(super) fn hide_later_group(sender: Vote, local: Vote) -> io::Result<()> {
     }
 }
 
-/// The mark of a learner that leaves in a split.
+/// The new group of a learner that leaves in a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Destination {
     pub group: u16,
@@ -68,7 +68,7 @@ pub struct Destination {
     pub epoch: Option<u32>,
 }
 
-/// A step of a split, as the state machine meets it.
+/// A step of a split, as the state machine applies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Split {
     /// The new group.
@@ -77,7 +77,7 @@ pub struct Split {
     pub epoch: Option<u32>,
     /// False for the split entry, which both groups apply; true for the fork entry, which only the new one has.
     pub is_fork: bool,
-    /// The old group, and those who stay in it.
+    /// The old group's id.
     pub parent: u16,
     pub parent_epoch: u32,
     pub staying: Vec<Member>,
@@ -85,7 +85,7 @@ pub struct Split {
 }
 
 impl Split {
-    /// What the membership entry `id` does to a split, if anything.
+    /// The split step that the membership entry `id` represents, if any.
     pub(super) fn of(before: (u64, &Membership), id: LogId, after: &Membership) -> Option<Split> {
         let (term, before) = before;
         let is_fork = is_fork(id.leader_id.node_id);
@@ -112,8 +112,8 @@ impl Split {
     }
 }
 
-/// Whether the membership of a checkpoint has nodes that leave. No checkpoint may: a node that installed it would
-/// never meet the split entry.
+/// Whether a stored membership has leaving nodes. A checkpoint must not have such a membership: a node that installed
+/// it would never apply the split entry.
 pub fn is_splitting(stored: &[u8]) -> bool {
     codec::decode_stored_membership(stored)
         .is_ok_and(|stored| leaving_group(stored.membership()).is_some())

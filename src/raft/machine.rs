@@ -1,7 +1,6 @@
 //! openraft's state machine over an [`Applier`].
 //!
-//! Applying starts behind the applier's checkpoint; the log behind it is applied again as soon as
-//! a leader commits it.
+//! Applying starts after the applier's checkpoint. Later entries are replayed as soon as a leader commits them.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,15 +28,15 @@ pub(super) struct Machine {
     proposals: Rc<Proposals>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// The parts of a large entry of which the last one has not come. A checkpoint ends before them.
+    /// The parts of a large payload whose last part has not arrived. A checkpoint ends before them.
     parts: Vec<Bytes>,
 }
 
 impl Machine {
-    /// Begins at the applier's checkpoint.
+    /// Starts at the applier's checkpoint.
     ///
     /// # Errors
-    /// Where the membership kept with it cannot be read.
+    /// If the checkpoint's membership cannot be decoded.
     pub(super) fn open(applier: Rc<dyn Applier>, proposals: Rc<Proposals>) -> io::Result<Self> {
         let mut machine = Machine {
             applied: None,
@@ -127,8 +126,8 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    /// Unforced, openraft is being told of a checkpoint that is complete already
-    /// (`Group::checkpoint`): there is nothing to tell where there is none.
+    /// Without `force`, this only reports an already complete checkpoint (`Group::checkpoint`) to openraft, and returns
+    /// `None` if there is none.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CheckpointBuilder> {
         if !force && self.applier.checkpoint().is_none() {
             return None;
@@ -178,7 +177,7 @@ impl RaftStateMachine<Types> for Machine {
 /// Hands openraft the newest checkpoint.
 pub(super) struct CheckpointBuilder {
     applier: Rc<dyn Applier>,
-    /// Where to build one first, if it has to.
+    /// If set, a checkpoint is first built at this position.
     build_at: Option<LogId>,
 }
 
@@ -190,8 +189,8 @@ impl RaftSnapshotBuilder<Types> for CheckpointBuilder {
             Some(at) => Some(self.applier.build_checkpoint(at.into()).await?),
             None => self.applier.checkpoint(),
         };
-        // Only the meta is used of a checkpoint that was built here; content is asked for when a
-        // node needs it.
+        // openraft uses only the metadata of a locally built checkpoint. It requests the content when a follower needs
+        // it.
         let no_chunks = futures::stream::empty().boxed_local();
         match meta {
             Some(meta) => checkpoint(&meta, no_chunks),

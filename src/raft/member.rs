@@ -1,19 +1,19 @@
-//! A node as the others of its group know it.
+//! The description of a node in a group's membership.
 
 /// A node of a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: u64,
-    /// Where its clients and, derived from that, its peers reach it.
+    /// The client address, from which the peer address is derived.
     pub address: String,
-    /// What fails together with others of the same name; empty: nobody said.
+    /// The failure domain; empty if not configured.
     pub zone: String,
-    /// It votes, and keeps the places of entries without what they say: it never leads. That never changes.
+    /// A witness votes and stores log ids without payloads, and never leads. Fixed for the member's lifetime.
     pub is_witness: bool,
 }
 
 impl Member {
-    /// One with data, of no zone.
+    /// A data node without a zone.
     pub fn new(id: u64, address: impl Into<String>) -> Member {
         Member {
             id,

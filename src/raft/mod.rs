@@ -1,9 +1,8 @@
-//! Agrees on opaque bytes, in one order, on every member of a group.
+//! Raft consensus on a sequence of opaque payloads.
 //!
-//! What goes in through [`Group::propose`] comes out of [`Applier::apply`] on every member, in the
-//! same order, once a quorum has it. openraft does the agreeing; this module gives it a runtime
-//! (glommio), a log ([`Log`](crate::log::Log)), a vote store, a state machine (an [`Applier`]) and
-//! a network, and keeps its types to itself.
+//! A payload passed to [`Group::propose`] reaches [`Applier::apply`] on every member, in the same order, once a quorum
+//! has it. openraft implements the protocol. This module gives it a runtime (glommio), a log
+//! ([`Log`](crate::log::Log)), a vote store, a state machine (an [`Applier`]) and a network, and hides its types.
 //!
 //! ```text
 //! propose -> core (openraft) -> store -> Log            the entry is written
@@ -11,28 +10,27 @@
 //!            done, quorum    -> machine -> Applier      .. and applied, in order
 //! ```
 //!
-//! Everything runs on the executor that started the group, and nothing is `Send`. With one voter
-//! the same way is gone, without the peers.
+//! Everything runs on the executor that started the group, and nothing is `Send`. A single voter takes the same path,
+//! without the peers.
 //!
 //! Invariants
 //! - Every index is applied or skipped exactly once and in order, from the checkpoint on.
-//! - A proposal that was accepted ends in exactly one of `apply` with its tag or `failed` with it.
-//!   One whose fate is not known fails as uncertain, never as refused.
-//! - The first storage failure, or a panic of the applier, poisons the group: nothing is accepted
-//!   after it, what is in flight fails, and the executor goes on.
-//! - The vote is on disk before anybody hears of it; so are blank and membership entries. For the
-//!   others their proposer chooses.
+//! - An accepted proposal ends in exactly one call with its tag: `apply` or `failed`. If its outcome is unknown, it
+//!   fails as uncertain, never as rejected.
+//! - The first storage failure, or a panic of the applier, poisons the group: it accepts nothing more, proposals in
+//!   flight fail, and the executor keeps running.
+//! - A vote is on disk before any peer learns of it. Blank and membership entries are always synced; for other entries
+//!   the proposer chooses.
 //! - A vote is saved only after all earlier appends have completed.
-//! - A node that may have forgotten what it acknowledged, or whom it follows, gives no vote.
-//! - A witness votes by the places of entries, never leads, and keeps no payload.
-//! - Membership changes one at a time, and votes through a joint configuration.
+//! - A node that may have lost acknowledged entries, or its vote, does not vote.
+//! - A witness votes by log ids, never leads, and stores no payloads.
+//! - Membership changes run one at a time, and voter changes use a joint configuration.
 //! - A node that leaves in a split holds no entry of the old group after the split entry.
-//! - The log behind a checkpoint goes only once the checkpoint is complete.
-//! - No type of openraft is part of what this module exports.
+//! - The log that a checkpoint covers is purged only once the checkpoint is complete.
+//! - This module exports no openraft type.
 //!
-//! Not done here: what the bytes mean (`node/`), when to make a checkpoint (`node/`, by bytes and
-//! time), which queue and core a group runs in (whoever starts it), and when to change the members
-//! (`node/`).
+//! `node/` interprets the payloads, and decides when to write a checkpoint (by bytes and time) and when to change the
+//! membership. The caller that starts a group chooses its core and task queue.
 
 mod applier;
 mod codec;

@@ -11,12 +11,12 @@ use super::{codec, epoch_of, group_of};
 use crate::log::{Position, Record};
 use crate::rt::sim::{self, Bug};
 
-/// What the running task's node is about to tell others.
+/// A guarantee that the current node is about to give to a peer or client.
 #[derive(Debug, Clone, Copy)]
 pub enum Promise {
-    /// It has granted this vote, or follows this leader: term and node id.
+    /// The node has granted this vote, or follows this leader: term and node id.
     Vote((u64, u64)),
-    /// It has the leader's log up to here.
+    /// The node has the leader's log up to here.
     Replicated(Position),
     /// The log is committed up to here, so clients may be answered.
     Committed(Position),
@@ -26,10 +26,10 @@ pub enum Promise {
     Serves { group: u16, slot: u16, index: u64 },
 }
 
-/// What a membership entry says, by address.
+/// The contents of a membership entry, by address.
 #[derive(Debug)]
 pub struct Members {
-    /// Two sets while votes change hands.
+    /// Two sets in a joint configuration.
     pub voters: Vec<Vec<String>>,
     /// The learners that leave in a split, each with its new group.
     pub leaving: Vec<(String, super::Destination)>,
@@ -118,7 +118,7 @@ pub(crate) fn report(promise: Promise) {
     OBSERVER.with_borrow(|observer| observer.as_ref().map(|observer| observer(promise)));
 }
 
-/// Reports a positive answer to the sender of `vote`, for its log up to `last`.
+/// Reports an ack to the sender of `vote`, for its log up to `last`.
 pub(super) fn report_ack(vote: Vote, last: Option<LogId>) {
     report(Promise::Vote((vote.leader_id.term, vote.leader_id.node_id)));
     if let Some(last) = last {

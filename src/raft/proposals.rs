@@ -1,4 +1,4 @@
-//! What a group knows about its own proposals and about its health.
+//! Tracks a member's local proposals, and whether its storage has failed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,13 +11,13 @@ use crate::error::Unavailable;
 /// Shared by the group's handle, its log store, its state machine and every proposal in flight.
 pub(super) struct Proposals {
     applier: Rc<dyn Applier>,
-    /// Log index and tag of own proposals that are committed and not applied yet, in log order.
+    /// Log index and tag of local proposals that are committed and not applied yet, in log order.
     committed: RefCell<VecDeque<(u64, u64)>>,
     /// Why storage can no longer be trusted, from the first failure on.
     poison: RefCell<Option<String>>,
-    /// The last entry that left no large one half applied.
+    /// The last applied entry that is not in the middle of a multi-part payload.
     pub(super) last_complete: Cell<Option<LogId>>,
-    /// Set while a proposal is handed over: the caller is told the outcome by value then.
+    /// Set while a proposal is being submitted. A failure is then returned to the caller, not to the applier.
     is_submitting: Cell<bool>,
 }
 
@@ -37,7 +37,7 @@ impl Proposals {
         self.committed.borrow_mut().push_back((index, tag));
     }
 
-    /// The tag of the own proposal at `index`. Indexes are asked for in rising order.
+    /// Takes the tag of the local proposal at `index`. Must be called with increasing indexes.
     pub(super) fn take_committed(&self, index: u64) -> Option<u64> {
         let mut committed = self.committed.borrow_mut();
         while let Some((at, tag)) = committed.front().copied() {
@@ -52,7 +52,7 @@ impl Proposals {
         None
     }
 
-    /// Tells the applier that `tag` will not be applied, or that nobody knows.
+    /// Notifies the applier that `tag` was rejected, or that its outcome is unknown.
     pub(super) fn failed(&self, tag: u64, reason: Unavailable) {
         if !self.is_submitting.get() {
             self.applier.failed(tag, reason);

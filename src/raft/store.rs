@@ -2,9 +2,9 @@
 //!
 //! - Entries become records and back; payloads are shared, never copied.
 //! - Writes complete in order. The log orders its own; a vote waits for the appends before it.
-//! - Every failure of the storage poisons the group before openraft hears of it.
-//! - The commit index is not kept: after a restart everything behind the checkpoint is committed
-//!   anew by the next leader, and [`Group::wait_leader_and_recovered`] waits for that.
+//! - Every storage failure poisons the group before openraft sees it.
+//! - The commit index is not persisted. After a restart, the next leader commits the entries after the checkpoint
+//!   again, and [`Group::wait_leader_and_recovered`] waits for that.
 //!
 //! [`Group::wait_leader_and_recovered`]: super::Group::wait_leader_and_recovered
 
@@ -32,19 +32,19 @@ use crate::log::{Log, Record};
 pub(super) struct LogStore {
     log: Rc<dyn Log>,
     votes: Rc<dyn VoteStore>,
-    /// The vote that was saved last: replication asks for it again and again.
+    /// The last saved vote, cached because replication reads it often.
     vote: Rc<Cell<Option<Vote>>>,
     proposals: Rc<Proposals>,
     pending: Rc<PendingIo>,
     /// The last entry known to be committed since this start. Only the core's clone has it.
     committed: Option<LogId>,
-    /// Entries are kept without what they say.
+    /// Entries are stored without their payloads.
     is_witness: bool,
 }
 
 impl LogStore {
     /// # Errors
-    /// Where the kept vote cannot be read.
+    /// If the stored vote cannot be read.
     pub(super) async fn open(
         log: Rc<dyn Log>,
         votes: Rc<dyn VoteStore>,
@@ -68,7 +68,7 @@ impl LogStore {
         self.vote.get()
     }
 
-    /// The vote that was saved last: nobody has heard of a later one.
+    /// A shared handle to the last saved vote. No peer has seen a later one.
     pub(super) fn saved_vote(&self) -> Rc<Cell<Option<Vote>>> {
         self.vote.clone()
     }
@@ -107,7 +107,7 @@ impl LogStore {
         }
     }
 
-    /// Why a part of `range` behind the log's end is not there, where storage has failed.
+    /// The error for a `range` that extends past the log's `end`, if storage has failed.
     fn error_past_end(&self, end: u64, range: &Range<u64>) -> Option<io::Error> {
         let reason = self.proposals.poisoned()?;
         let text = format!(
@@ -154,9 +154,9 @@ impl RaftLogReader<Types> for LogStore {
         Ok(if begins { entries } else { Vec::new() })
     }
 
-    /// Reads a slice at a time: after a restart the range is the whole log. Ends with the log; a
-    /// hole before that is an error. So is the end of a log that has refused entries: a quorum of
-    /// others may have committed them, and openraft takes what is not in the stream as applied.
+    /// Reads in slices, because after a restart the range is the entire log. A gap is an error. So is a range past the
+    /// end of a log that has rejected entries: a quorum may have committed them, and openraft treats entries missing
+    /// from the stream as applied.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -302,8 +302,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 }
 
-/// The part of `range` that `records` leave to be read. They have to begin where it does and leave
-/// no hole: openraft takes a short stream for a whole one.
+/// The part of `range` after `records`. They must be contiguous from its start, because openraft does not detect a
+/// short stream.
 fn remaining_range(records: &[Record], range: &Range<u64>) -> io::Result<Range<u64>> {
     let indexes = records.iter().map(|record| record.position.index);
     if records.is_empty() || !indexes.eq((range.start..range.end).take(records.len())) {
@@ -346,7 +346,7 @@ mod tests {
         Entry::new(position.into(), openraft::EntryPayload::Blank)
     }
 
-    /// Indexes of what a range gives, and its error.
+    /// The indexes that a range yields, and the error that ends it.
     async fn read_indexes(store: &mut LogStore, range: Range<u64>) -> (Vec<u64>, Option<String>) {
         let mut stream = std::pin::pin!(store.entries_stream(range).await);
         let mut indexes = Vec::new();

@@ -1,5 +1,5 @@
-//! What openraft's type parameters are here, and how its log ids and entries map to the log's
-//! positions and records.
+//! openraft's type configuration, and the conversions between its log ids and entries and the log's positions and
+//! records.
 
 use std::any::Any;
 use std::fmt;
@@ -33,17 +33,16 @@ pub(super) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Nod
 pub(super) const KIND_BLANK: u8 = 0;
 /// A record whose payload was proposed.
 pub(super) const KIND_NORMAL: u8 = 1;
-/// A record that changes who votes.
+/// A membership change.
 pub(super) const KIND_MEMBERSHIP: u8 = 2;
-/// A record that begins what was proposed in one piece and is too large for one record, one in its midst, and
-/// the last one.
+/// The first, middle and last parts of a payload that is too large for one record.
 pub(super) const KIND_FIRST: u8 = 30;
 pub(super) const KIND_NEXT: u8 = 31;
 pub(super) const KIND_LAST: u8 = 32;
-/// A record of what was proposed, as a witness keeps it: its place in the log, and nothing of what it says.
+/// A proposal as a witness stores it: the log id without the payload.
 pub(super) const KIND_ID_ONLY: u8 = 52;
 
-/// What a membership keeps of a node beside its id and its vote: a [`Member`] without the id.
+/// A node's record in a membership: a [`Member`] without the id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Node {
     pub addr: String,
@@ -102,24 +101,23 @@ impl RaftTypeConfig for Types {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub payload: Bytes,
-    /// Whether it counts here only once it is on disk.
+    /// Whether the entry must be on disk before this node acknowledges it.
     pub sync: bool,
     pub part: PayloadPart,
 }
 
-/// Which part of what was proposed an entry holds. The parts follow each other in the log, or the last one is
-/// not there.
+/// Which part of a payload an entry holds. The parts are consecutive in the log, and the last one may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PayloadPart {
     Unsplit,
     First,
     Next,
     Last,
-    /// None: a witness has the place alone.
+    /// No payload: a witness stores only the log id.
     IdOnly,
 }
 
-/// The entry as a witness gets and keeps it. Who belongs to the group is all that it has to know.
+/// Removes a normal entry's payload, for a witness. Membership entries stay intact.
 pub(super) fn strip_payload(entry: &mut Entry) {
     if let EntryPayload::Normal(proposal) = &mut entry.payload {
         proposal.payload = Bytes::new();
@@ -159,12 +157,12 @@ impl From<Position> for LogId {
     }
 }
 
-/// Whether only a witness can take the entry.
+/// Whether the entry's payload was stripped, so that only a witness can accept it.
 pub(super) fn is_stripped(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.part == PayloadPart::IdOnly)
 }
 
-/// The entry as the log keeps it. The payload is shared, not copied.
+/// Converts an entry to a log record. The payload is shared, not copied.
 pub(super) fn record(entry: Entry) -> Record {
     let (kind, sync, payload) = match entry.payload {
         EntryPayload::Blank => (KIND_BLANK, true, Bytes::new()),
@@ -190,10 +188,10 @@ pub(super) fn record(entry: Entry) -> Record {
     }
 }
 
-/// The record as openraft sees it.
+/// Converts a log record to an entry.
 ///
 /// # Errors
-/// `InvalidData` where its kind or its membership is not one that this version writes.
+/// `InvalidData` if the kind is unknown or the membership is malformed.
 pub(super) fn entry(record: Record) -> io::Result<Entry> {
     let normal = |part| {
         EntryPayload::Normal(Proposal {
@@ -221,11 +219,10 @@ pub(super) fn entry(record: Record) -> io::Result<Entry> {
     Ok(Entry::new(record.position.into(), payload))
 }
 
-/// Follows one proposal to its end: committed here, refused, or lost sight of.
+/// Receives the outcome of one proposal from openraft: committed, rejected or unknown.
 ///
-/// Whichever way openraft lets go of it, exactly one of these happens: its tag goes with the
-/// applied entry, or [`Proposals::failed`] is told. Dropping it unanswered (a core that stopped)
-/// counts as lost sight of.
+/// Exactly one of two things happens: the tag is passed on with the applied entry, or [`Proposals::failed`] is called.
+/// If it is dropped without a result, as when the core stops, the outcome is unknown.
 pub(super) struct ProposalResponder {
     tag: u64,
     /// Taken once the outcome is known.
@@ -240,7 +237,7 @@ impl ProposalResponder {
         }
     }
 
-    /// Of a part that stands for nothing by itself: the last one tells how it ended.
+    /// A no-op responder for a non-final part. The last part reports the outcome.
     pub(super) fn for_part() -> Self {
         ProposalResponder {
             tag: 0,
@@ -277,10 +274,10 @@ impl Drop for ProposalResponder {
     }
 }
 
-/// Whether a refused write is known not to have happened.
+/// Classifies a failed write as certainly rejected or as uncertain.
 fn unavailable(error: &ClientWriteError<Types>) -> Unavailable {
     match error {
-        // It left this log; it may still be in another one that becomes the leader's.
+        // The entry was truncated here, but may survive in a future leader's log.
         ClientWriteError::LogEntryDiscarded(_) => Unavailable::Uncertain,
         ClientWriteError::ForwardToLeader(forward) => not_leader(forward),
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
@@ -289,7 +286,7 @@ fn unavailable(error: &ClientWriteError<Types>) -> Unavailable {
     }
 }
 
-/// Who to ask instead. A node that leadership is being handed to does not lead yet.
+/// The error that redirects to the leader. The target of a leadership transfer does not count as leader yet.
 pub(super) fn not_leader(forward: &ForwardToLeader<Types>) -> Unavailable {
     match (&forward.reason, forward.leader_id, &forward.leader_node) {
         (ForwardReason::NotLeader, Some(leader), Some(node)) => Unavailable::NotLeader {

@@ -1,4 +1,4 @@
-//! openraft's requests and answers as bytes between nodes. Integers are little-endian; the version
+//! The wire format of openraft's requests and responses. Integers are little-endian; the version
 //! is the frame's (`network/frame.rs`).
 //!
 //! ```text
@@ -6,18 +6,18 @@
 //! vote         term u64 | node u64 | committed u8
 //! append       vote | previous maybe log id | committed maybe log id | count u32 | count * entry
 //! entry        log id | kind u8 | sync u8 | length u32 | payload       as the log keeps it
-//! append's     0 | 1 maybe log id (up to here) | 2 (conflict) | 3 vote (a higher one)
-//! ask a vote   vote | last maybe log id | transfer u8
-//! vote's       vote | granted u8 | last maybe log id
+//!   response   0 | 1 maybe log id (up to here) | 2 (conflict) | 3 vote (a higher one)
+//! vote request vote | last maybe log id | transfer u8
+//!   response   vote | granted u8 | last maybe log id
 //! follows      vote
-//! follows'     1 yes | 0 no
+//!   response   1 yes | 0 no
 //! transfer     vote | to u64 | last maybe log id
-//! transfer's   0 | 1 expected vote, actual vote | 2 expected maybe log id, actual maybe log id
-//! checkpoint   vote | last maybe log id | kept membership
+//!   response   0 | 1 expected vote, actual vote | 2 expected maybe log id, actual maybe log id
+//! checkpoint   vote | last maybe log id | stored membership
 //! ```
 //!
-//! What is decoded is also sensible: entries follow each other and what precedes them, and none is
-//! newer than its leader.
+//! Decoding also validates: entries must be consecutive after the previous log id, and none may be newer than the
+//! leader's vote.
 
 use std::io;
 
@@ -32,7 +32,7 @@ use super::codec::{self, Fields};
 use super::types::{self, Entry, LeaderId, LogId, Node, Types, Vote};
 use crate::log::{Position, Record};
 
-/// What a checkpoint is called between nodes.
+/// The metadata that identifies a checkpoint between nodes.
 pub(super) type Meta = SnapshotMeta<LeaderId, u64, Node>;
 
 fn put_log_id(out: &mut Vec<u8>, id: LogId) {
@@ -93,7 +93,7 @@ pub(super) fn put_append(out: &mut Vec<u8>, request: &AppendEntriesRequest<Types
     }
 }
 
-/// Bytes that [`put_append`] appends for an entry, nearly.
+/// The approximate number of bytes that [`put_append`] writes for an entry.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     use openraft::EntryPayload;
     let payload = match &entry.payload {
@@ -103,10 +103,10 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
     payload + 30
 }
 
-/// Payloads share `bytes`.
+/// Decodes an append request. The payloads share `bytes`.
 ///
 /// # Errors
-/// `InvalidData` where the bytes are no such request.
+/// `InvalidData` if the request is malformed.
 pub(super) fn decode_append(bytes: &Bytes) -> io::Result<AppendEntriesRequest<Types>> {
     let mut fields = Fields::new(bytes, "append request");
     let vote = vote(&mut fields)?;
@@ -167,7 +167,7 @@ pub(super) fn put_append_response(out: &mut Vec<u8>, response: &AppendEntriesRes
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such answer.
+/// `InvalidData` if the response is malformed.
 pub(super) fn decode_append_response(bytes: &[u8]) -> io::Result<AppendEntriesResponse<Types>> {
     let mut fields = Fields::new(bytes, "append reply");
     let response = match fields.u8()? {
@@ -188,7 +188,7 @@ pub(super) fn put_vote_request(out: &mut Vec<u8>, request: &VoteRequest<Types>) 
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such request.
+/// `InvalidData` if the request is malformed.
 pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<Types>> {
     let mut fields = Fields::new(bytes, "vote request");
     let mut request = VoteRequest::new(vote(&mut fields)?, optional_log_id(&mut fields)?);
@@ -204,7 +204,7 @@ pub(super) fn put_vote_response(out: &mut Vec<u8>, response: &VoteResponse<Types
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such answer.
+/// `InvalidData` if the response is malformed.
 pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<Types>> {
     let mut fields = Fields::new(bytes, "vote reply");
     let (vote, granted) = (vote(&mut fields)?, fields.flag()?);
@@ -214,7 +214,7 @@ pub(super) fn decode_vote_response(bytes: &[u8]) -> io::Result<VoteResponse<Type
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no vote alone.
+/// `InvalidData` unless the bytes are exactly one vote.
 pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
     let mut fields = Fields::new(bytes, "leader query");
     let vote = vote(&mut fields)?;
@@ -223,7 +223,7 @@ pub(super) fn decode_leader_query(bytes: &[u8]) -> io::Result<Vote> {
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are neither yes nor no.
+/// `InvalidData` unless the input is a single 0 or 1.
 pub(super) fn decode_bool(bytes: &[u8]) -> io::Result<bool> {
     let mut fields = Fields::new(bytes, "boolean reply");
     let value = fields.flag()?;
@@ -238,7 +238,7 @@ pub(super) fn put_transfer(out: &mut Vec<u8>, request: &TransferLeaderRequest<Ty
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such request.
+/// `InvalidData` if the request is malformed.
 pub(super) fn decode_transfer(bytes: &[u8]) -> io::Result<TransferLeaderRequest<Types>> {
     let mut fields = Fields::new(bytes, "transfer request");
     let (from, to) = (vote(&mut fields)?, fields.u64()?);
@@ -264,7 +264,7 @@ pub(super) fn put_transfer_response(out: &mut Vec<u8>, response: &TransferLeader
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such answer.
+/// `InvalidData` if the response is malformed.
 pub(super) fn decode_transfer_response(bytes: &[u8]) -> io::Result<TransferLeaderResponse<Types>> {
     let mut fields = Fields::new(bytes, "transfer reply");
     let response = match fields.u8()? {
@@ -290,11 +290,11 @@ pub(super) fn put_checkpoint(out: &mut Vec<u8>, vote: &Vote, meta: &Meta) {
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such announcement, or it is newer than its leader.
+/// `InvalidData` if the announcement is malformed, or the checkpoint is newer than the leader's vote.
 pub(super) fn decode_checkpoint(bytes: &[u8]) -> io::Result<(Vote, Meta)> {
     let mut fields = Fields::new(bytes, "checkpoint announcement");
     let (vote, last_log_id) = (vote(&mut fields)?, optional_log_id(&mut fields)?);
-    // A kept membership may be none at all, but not between nodes.
+    // An empty stored membership is valid on disk, but not on the wire.
     let newer = last_log_id.is_some_and(|id| id.leader_id > vote.leader_id);
     if !vote.committed || newer || fields.rest().is_empty() {
         return Err(fields.invalid());
@@ -312,7 +312,7 @@ pub(super) fn put_install_response(out: &mut Vec<u8>, response: &SnapshotRespons
 }
 
 /// # Errors
-/// `InvalidData` where the bytes are no such answer.
+/// `InvalidData` if the response is malformed.
 pub(super) fn decode_install_response(bytes: &[u8]) -> io::Result<SnapshotResponse<Types>> {
     let mut fields = Fields::new(bytes, "checkpoint reply");
     let response = SnapshotResponse::new(vote(&mut fields)?);

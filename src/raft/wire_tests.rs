@@ -1,4 +1,4 @@
-//! Every request and answer comes back as it was, and no bytes make a decoder panic.
+//! Every request and response round-trips, and no input makes a decoder panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ fn encoded(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     Bytes::from(out)
 }
 
-/// Each kind of message, written, and whether bytes are read as one.
+/// An encoded message, and a function that tells whether bytes decode as its kind.
 type Case = (Bytes, fn(&Bytes) -> bool);
 
 fn cases() -> Vec<Case> {

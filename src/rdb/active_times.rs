@@ -22,7 +22,7 @@ pub(super) fn encode(stream: &Stream) -> Vec<u8> {
     times.flat_map(u64::to_le_bytes).collect()
 }
 
-/// The content of the stream with these times, in a type that holds them. `None`: they do not belong together.
+/// Re-encodes a stream with these active times, in a type that holds them. `None` if they do not match the stream.
 pub(super) fn merge(content: &[u8], dialect: Dialect, field: &[u8]) -> Option<Vec<u8>> {
     let Value::Stream(mut stream) = read_value(content, dialect, &EncodingLimits::default())?
     else {

@@ -41,7 +41,7 @@ impl<W: Write> Annotator<W> {
     /// Writes the new checksum, once the whole file was written. Returns the output.
     ///
     /// # Errors
-    /// The output's.
+    /// Writing to the output failed.
     pub fn end(&mut self) -> io::Result<&mut W> {
         let checksum = self.digest.clone().finalize();
         self.out.write_all(&checksum.to_le_bytes())?;

@@ -90,7 +90,7 @@ impl Converter {
         let invalid = || format!("invalid value of key '{}'", entry.key.escape_ascii());
         let (&number, body) = content.split_first().ok_or_else(invalid)?;
         let (db, key, expires_at_ms) = (entry.db, entry.key, entry.expires_at_ms);
-        // The writer has an older type for it, with the active times in an auxiliary field.
+        // The writer uses an older type for such a stream, with the active times in an auxiliary field.
         let has_older_form = self.receiver == Receiver::Lossless && number == EXACT_STREAM;
         if self.receiver.reads_type(number, self.dialect) && !has_older_form {
             self.writer
@@ -108,11 +108,11 @@ impl Converter {
     }
 }
 
-/// A part of a collection: what precedes its element count, the count, and the elements. `None`: it is a whole value.
+/// Splits a part of a collection into header, element count and elements. `None` if the value is not read in parts.
 fn split_part(content: &[u8], dialect: Dialect) -> Option<(&[u8], u64, &[u8])> {
     let kind =
         types::find(*content.first()?, dialect).filter(|kind| kind.read_mode == ReadMode::Parts)?;
-    // Only a timestamp ever stands between the type and the count.
+    // Only a timestamp can come between the type and the count.
     let (head, rest) = content.split_at_checked(1 + 8 * (kind.shapes.len() - 1))?;
     let (count, elements) = rest.strip_prefix(&[LENGTH_64])?.split_first_chunk()?;
     Some((head, u64::from_be_bytes(*count), elements))

@@ -8,7 +8,7 @@ use crate::value::Custom;
 
 use super::reader::{Reader, put_length, put_string};
 
-/// The kind of a module's value.
+/// The RDB type of a module value.
 pub(super) const MODULE: u8 = 7;
 
 /// Characters of a module's name, 6 bits each.
@@ -34,7 +34,7 @@ const fn module_id(name: &[u8; 9]) -> u64 {
     id
 }
 
-/// Appends what stands behind the kind.
+/// Appends a custom value, without the type byte.
 pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
     put_length(MODULE_ID, out);
     put_length(STRING, out);
@@ -48,7 +48,7 @@ pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
     put_length(0, out);
 }
 
-/// Name, version and content. `None`: it is another module's value, or makes no sense.
+/// Reads name, version and content. `None` if the value is another module's or is malformed.
 fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
     let is_next = |from: &mut Reader<'_>, what| (from.count()? as u64 == what).then_some(());
     is_next(from, MODULE_ID)?;
@@ -62,13 +62,13 @@ fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
     Some((name, version, content))
 }
 
-/// `None`: it makes no sense, or this process does not know its type.
+/// Returns `None` if the value is malformed or its type is not registered in this process.
 pub(super) fn read_custom(from: &mut Reader<'_>) -> Option<Custom> {
     let (name, version, content) = parts(from)?;
     Custom::read(&name, version, &content).ok()
 }
 
-/// Why a payload's content is not taken, where it is an application's value.
+/// The reason why a payload's custom value cannot be loaded. `None` if it loads or is not a custom value.
 pub fn custom_load_error(content: &[u8]) -> Option<String> {
     let (kind, rest) = content.split_first()?;
     let (name, version, content) = parts(&mut Reader::new(rest, content.len()))?;

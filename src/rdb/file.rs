@@ -1,20 +1,20 @@
-//! A file, or what a server sends to a replica, read key by key.
+//! Reads an RDB file or a full-sync stream, key by key.
 //!
-//! | byte | what follows |
+//! | opcode | what follows |
 //! |---|---|
 //! | 241 | nothing: the next key is never evicted |
-//! | 242 | a template of hashes: its number, its fields' names |
-//! | 243 | of Redis what modules say of the next key, of Valkey slots that are on their way |
+//! | 242 | a hash template: its number and field names |
+//! | 243 | Redis: module metadata of the next key; Valkey: slots being migrated |
 //! | 244 | three numbers about a slot |
 //! | 245 | a library of functions |
-//! | 247 | a module's own data |
+//! | 247 | a module's auxiliary data |
 //! | 248, 249 | how long the next key was idle, or how often it was used |
-//! | 250 | a name and a text about the file |
-//! | 251 | how many keys come, and how many of them expire |
+//! | 250 | an auxiliary field: name and value |
+//! | 251 | size hints: the number of keys and of expiring keys |
 //! | 252, 253 | when the next key expires: in ms (8 bytes), in seconds (4) |
-//! | 254 | the number of a database, to which the keys behind it belong |
-//! | 255 | from version 5 on a CRC-64 of all before, 0 for none: the end |
-//! | a kind | a key as a string, its value (`types.rs`) |
+//! | 254 | the database number of the following keys |
+//! | 255 | end of file; from version 5 on, a CRC-64 of the preceding bytes (0 for none) |
+//! | a value type | the key as a string, then its value (`types.rs`) |
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -29,13 +29,13 @@ use super::strings::Strings;
 use super::types::{self, Dialect, RdbType, ReadMode, Shape};
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
 
-/// The kind of a hash that is plain.
+/// The RDB type of a plain hash.
 const HASH: u8 = 4;
 
-/// Bytes that a template's names, and all that is known of them, may take together.
+/// Memory limit for the field names of all hash templates, including overhead.
 const TEMPLATE_BYTES_MAX: usize = BULK_BYTES_MAX;
 
-/// A key with its value, or a part of that.
+/// A key with its value, or with one part of a large collection.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Entry<'f> {
     pub db: u64,
@@ -44,44 +44,44 @@ pub struct Entry<'f> {
     pub expires_at_ms: u64,
     /// A payload's content: for [`read_value`](super::read_value).
     pub content: &'f [u8],
-    /// It goes on what came of this key before: more elements of the same collection.
+    /// This entry adds elements to the previous entry's collection.
     pub continues: bool,
-    /// More of it comes next.
+    /// Another part of the same collection follows.
     pub has_more: bool,
 }
 
-/// What has no place here.
+/// A key or module data that cannot be loaded and was skipped.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SkippedEntry<'f> {
     pub db: u64,
     pub key: &'f [u8],
-    /// Of what kind it is.
+    /// Describes the skipped value, for messages.
     pub description: &'f str,
 }
 
-/// What comes next in a file.
+/// One item of an RDB file.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Item<'f> {
     Entry(Entry<'f>),
     /// The code of a library of functions.
     Library(&'f [u8]),
-    /// A name and a text about the file.
+    /// An auxiliary field: name and value.
     Aux(&'f [u8], &'f [u8]),
     Skipped(SkippedEntry<'f>),
     End,
 }
 
-/// A collection that comes in parts.
+/// A collection that is being read in parts.
 struct OpenCollection {
     kind: &'static RdbType,
-    /// Elements that have not come.
+    /// Number of unread elements.
     remaining: u64,
-    /// Bytes of what stands before them, which each part begins with.
+    /// Length of the header that every part repeats before its elements.
     header_len: usize,
 }
 
-/// Reads a file. What comes is looked at once, and no value needs more room than [`RDB_PART_BYTES`], unless one
-/// string does.
+/// Reads an RDB file in one pass. A collection is buffered in parts of about [`RDB_PART_BYTES`], unless a single string
+/// is larger.
 pub struct FileReader<R> {
     source: Source<R>,
     dialect: Dialect,
@@ -90,12 +90,12 @@ pub struct FileReader<R> {
     expires_at_ms: u64,
     key: CopyBuffer,
     value: CopyBuffer,
-    /// The string that was decoded last.
+    /// The name of the last auxiliary field.
     name: Vec<u8>,
     text: Vec<u8>,
     skip_description: String,
     open: Option<OpenCollection>,
-    /// Those of the stream that comes next.
+    /// The consumers' active times for the next stream.
     active_times: Option<Vec<u8>>,
     /// Names of fields, by the template's number.
     templates: HashMap<u64, Vec<Vec<u8>>>,
@@ -105,10 +105,10 @@ pub struct FileReader<R> {
 }
 
 impl<R: Read> FileReader<R> {
-    /// Begins to read.
+    /// Reads the file header.
     ///
     /// # Errors
-    /// It is no such file, or of a version that this build does not know.
+    /// The input is not an RDB file, or its version is unsupported.
     pub fn new(read: R) -> Result<Self, RdbError> {
         let mut source = Source::new(read);
         let magic: [u8; 9] = source.array()?;
@@ -150,12 +150,12 @@ impl<R: Read> FileReader<R> {
         self.version
     }
 
-    /// Whose numbers of kinds the contents have.
+    /// The dialect of the file's type numbers.
     pub fn dialect(&self) -> Dialect {
         self.dialect
     }
 
-    /// Whether the file has ended, and with a checksum.
+    /// Whether the end was reached and the file had a checksum.
     pub fn has_checksum(&self) -> bool {
         self.has_checksum
     }
@@ -165,15 +165,15 @@ impl<R: Read> FileReader<R> {
         self.source.position()
     }
 
-    /// What follows the file: bytes that were read already, and where more come from.
+    /// Returns the input after the file: the buffered bytes and the underlying reader.
     pub fn into_rest(self) -> (Vec<u8>, R) {
         self.source.into_rest()
     }
 
-    /// What comes next; behind the end, that again.
+    /// Reads the next item. Keeps returning [`Item::End`] after the end.
     ///
     /// # Errors
-    /// Nothing behind it can be read.
+    /// The input is corrupt, unsupported or unreadable. Reading cannot continue.
     pub fn next_item(&mut self) -> Result<Item<'_>, RdbError> {
         if self.is_done {
             return Ok(Item::End);
@@ -196,7 +196,7 @@ impl<R: Read> FileReader<R> {
                 }
                 252 => {
                     let at_ms = i64::from_le_bytes(self.source.array()?);
-                    // What has expired long ago is still to expire.
+                    // A time at or before the epoch must still expire the key, but 0 means never.
                     self.expires_at_ms = at_ms.max(1) as u64;
                 }
                 251 => self.skip(&[Shape::Length; 2])?,
@@ -268,7 +268,7 @@ impl<R: Read> FileReader<R> {
         self.source.length(&mut CopyBuffer::default())
     }
 
-    /// A string as it was before it was written.
+    /// Reads and decodes a string.
     fn string(&mut self) -> Result<Vec<u8>, RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         self.source.string(&mut self.value)?;
@@ -350,7 +350,7 @@ impl<R: Read> FileReader<R> {
         Ok(self.entry(false))
     }
 
-    /// Takes an application's value, whose id was read.
+    /// Reads a custom value whose module id was already consumed.
     fn read_custom(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         self.value.bytes.push(kind.number);
@@ -363,7 +363,7 @@ impl<R: Read> FileReader<R> {
         Ok(self.entry(false))
     }
 
-    /// Takes the next part of the collection that is open.
+    /// Reads the next part of the open collection.
     fn read_elements(&mut self) -> Result<(), RdbError> {
         let Some(open) = &mut self.open else {
             return Ok(());
@@ -372,7 +372,7 @@ impl<R: Read> FileReader<R> {
             return Ok(());
         };
         self.value.bytes.truncate(open.header_len);
-        // How many there are is known in the end.
+        // Reserve a 64-bit count, which is filled in below.
         self.value.bytes.push(0x81);
         let count_at = self.value.bytes.len();
         self.value.bytes.extend_from_slice(&[0; 8]);
@@ -392,7 +392,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Makes a plain hash of one whose fields are named in a template.
+    /// Reads a templated hash and re-encodes it as a plain hash.
     fn read_templated(&mut self, kind: &'static RdbType) -> Result<(), RdbError> {
         self.value.reset(BULK_BYTES_MAX);
         let mut values = Strings::default();
@@ -458,7 +458,7 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// A module's name: nine characters above ten bits of its version.
+/// Decodes a module id: nine 6-bit characters, above ten version bits.
 fn module_name(id: u64) -> String {
     let characters = (0..9).rev().map(|index| id >> (10 + 6 * index) & 63);
     let name = characters.map(|character| MODULE_CHARACTERS[character as usize] as char);

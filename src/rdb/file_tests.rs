@@ -1,4 +1,4 @@
-//! Files made by hand: what servers write that cannot be started here, and what nobody should.
+//! Tests with synthetic RDB files: formats of servers that tests cannot start, and malformed input.
 
 use std::io::{Cursor, Read};
 
@@ -8,7 +8,7 @@ use super::source::RdbError;
 use super::{CHECKSUM, Dialect, FileWriter, RdbFormat, read_value};
 use crate::value::{EncodingLimits, Kind, Set, Text, Value};
 
-/// What a file holds, as lines; the last says how it ends.
+/// Renders one line for each item of a file. The last line is `end` or the error.
 fn render(file: &[u8]) -> Vec<String> {
     let mut reader = match FileReader::new(Cursor::new(file)) {
         Ok(reader) => reader,
@@ -73,7 +73,7 @@ fn file(magic: &[u8], content: &[u8]) -> Vec<u8> {
     file
 }
 
-/// A key of this kind.
+/// Encodes a key with this value type.
 fn key(kind: u8, name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
     put_string(name.as_bytes(), &mut bytes);
@@ -90,12 +90,12 @@ fn opcodes_between_keys_are_parsed() {
         &[251, 3, 1],
         &[254, 2, 252],
         &5000u64.to_le_bytes(),
-        // How long it was idle, how often it was used, that it stays: all of the next key.
+        // Idle time, access frequency and no-evict flag of the next key.
         &[248, 0x44, 0, 249, 7, 241],
         &string("a"),
         &[244, 1, 2, 3, 253, 9, 0, 0, 0],
         &string("b"),
-        // A module's own data, and its value.
+        // A module's auxiliary data, then a module value.
         &[
             247, 0x81, 0x9C, 0x2A, 0x41, 0x11, 0xD1, 0x87, 0x50, 0x01, 2, 2, 2, 5, 5, 1, b'x', 0,
         ],
@@ -189,7 +189,6 @@ fn invalid_and_unsupported_files_give_specific_errors() {
     assert_last_line(&damaged, "end");
 }
 
-/// A file that says it holds very much.
 #[test]
 fn huge_declared_lengths_do_not_allocate() {
     let huge = [0x81, 0x10, 0, 0, 0, 0, 0, 0, 0];
@@ -232,7 +231,7 @@ fn huge_declared_lengths_do_not_allocate() {
     }
 }
 
-/// What is written is read, however its bytes come; a large collection comes in parts.
+/// A file round-trips with any read size, and a large collection is returned in parts.
 #[test]
 fn files_are_written_and_read_in_pieces() {
     struct Slow<'s>(&'s [u8], usize);

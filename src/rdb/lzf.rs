@@ -1,19 +1,19 @@
-//! LZF: literal runs, and copies of what stands a distance back.
+//! LZF compression: literal runs and back references.
 //!
 //! | first byte | meaning |
 //! |---|---|
-//! | 0..31 | one more than so many bytes follow as they are |
-//! | above | its upper 3 bits: two less than the copy's length; 7: the next byte comes on top. The other 5 and the next byte: one less than how far back it begins |
+//! | 0..31 | a literal run of this many bytes plus one |
+//! | above | a back reference. Upper 3 bits: length minus 2; if 7, the next byte is added. Lower 5 bits and the next byte: distance minus 1 |
 
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
 const COPY_MIN: usize = 3;
 const COPY_MAX: usize = 264;
 
-/// Places that are remembered, as a power of two.
+/// Log2 of the hash table's size.
 const TABLE_BITS: u32 = 14;
 
-/// Undoes it. `None` where the bytes contradict themselves, or `count`.
+/// Returns `None` if the input is malformed or does not decompress to exactly `count` bytes.
 pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     while let Some((&control, rest)) = from.split_first() {
@@ -33,7 +33,7 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
             from = rest;
             let distance = (usize::from(control & 31) << 8 | usize::from(low)) + 1;
             let start = out.len().checked_sub(distance)?;
-            // It may run into what it writes.
+            // Byte by byte, because source and destination may overlap.
             for at in start..start + length + 2 {
                 out.push(out[at]);
             }
@@ -45,12 +45,11 @@ pub(super) fn decompress(mut from: &[u8], count: usize) -> Option<Vec<u8>> {
     (out.len() == count).then_some(out)
 }
 
-/// Compresses texts, one after the other.
+/// Compresses a sequence of strings, reusing one hash table.
 pub(super) struct Compressor {
-    /// Where three bytes with this hash stood last, counted over all texts: so what is left of older texts needs
-    /// no removal.
+    /// The last position of each 3-byte hash. Positions run on across inputs, so stale entries need no clearing.
     positions: Box<[u32]>,
-    /// Where the next text begins. 0 is nowhere.
+    /// The position of the next input's first byte. Position 0 marks an empty table entry.
     base: u32,
 }
 
@@ -62,7 +61,7 @@ impl Compressor {
         }
     }
 
-    /// Appends a text in `len_max` bytes at most, and says if that went. O(length of the text).
+    /// Appends `text` compressed. Returns false if that takes more than `len_max` bytes. O(length of the text).
     pub fn compress(&mut self, text: &[u8], len_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(next) = u32::try_from(text.len())
             .ok()
@@ -106,7 +105,7 @@ fn hash(bytes: [u8; 3]) -> usize {
     (number.wrapping_mul(0x9E37_79B1) >> (32 - TABLE_BITS)) as usize
 }
 
-/// Bytes that both begin with, as many as a copy may have.
+/// The length of the common prefix, up to `COPY_MAX`.
 fn match_len(one: &[u8], other: &[u8]) -> usize {
     let pairs = one.iter().zip(other).take(COPY_MAX);
     pairs.take_while(|(one, other)| one == other).count()
@@ -164,7 +163,7 @@ mod tests {
                 .map(|_| random.random_range(0..letters) as u8)
                 .collect();
             let mut out = b"before".to_vec();
-            // The last rounds begin where positions end.
+            // The last rounds make the position counter overflow.
             if round == 2900 {
                 compressor.base = u32::MAX - 100_000;
             }
@@ -186,7 +185,7 @@ mod tests {
         let text = b"{\"name\":\"one\",\"age\":1},".repeat(100);
         let mut out = Vec::new();
         assert!(Compressor::new().compress(&text, text.len() / 10, &mut out));
-        // What finds no room is said so.
+        // Output over the limit is reported.
         assert!(!Compressor::new().compress(b"nothing repeats", 14, &mut Vec::new()));
     }
 }

@@ -1,29 +1,28 @@
-//! Redis' own format: that of its RDB files, of what `DUMP` and `FUNCTION DUMP` give, and of what it sends to
-//! a replica that begins.
+//! Redis' RDB format, used by RDB files, `DUMP` and `FUNCTION DUMP` payloads, and a replica's full sync.
 //!
 //! A payload, which `RESTORE` takes, is a value's content with a footer:
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | kind (`types.rs`) |
+//! | 1 | value type (`types.rs`) |
 //! | .. | content |
 //! | 2 | version of the format, little-endian |
-//! | 8 | CRC-64 of all before, little-endian |
+//! | 8 | CRC-64 of the preceding bytes, little-endian |
 //!
-//! A file (`file.rs`) is its magic and version, then keys with their values and what is known of them, and a
-//! CRC-64 of all before. It is read from any [`std::io::Read`].
+//! A file (`file.rs`) has a magic and version, then keys with their values and metadata, then a CRC-64 of the preceding
+//! bytes. It is read from any [`std::io::Read`].
 //!
-//! What is read: every version of Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and of Valkey up to 9.2
-//! ([`VALKEY_VERSION_MAX`]). From version 12 on the two give the same numbers to different kinds. What is
-//! written depends on who is to load it (`receiver.rs`); `convert.rs` rewrites a file for another receiver.
+//! The reader supports Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and Valkey up to 9.2 ([`VALKEY_VERSION_MAX`]). From
+//! version 12 on, the two use the same numbers for different types. The output depends on the server that will load it
+//! (`receiver.rs`); `convert.rs` rewrites a file for another receiver.
 //!
 //! Invariants
-//! - Whatever bytes come, an error says where they go wrong, and no more memory is taken than they account
-//!   for: at most `INFLATION_MAX` times their length besides [`crate::limits::BULK_BYTES_MAX`].
-//! - A value that this build cannot hold (a module's) is skipped and named, never half taken. An application's own
-//!   is written as a module's (`custom.rs`).
+//! - Invalid input gives an error with its offset. Memory use is bounded by `INFLATION_MAX` times the input's length
+//!   plus [`crate::limits::BULK_BYTES_MAX`].
+//! - An unsupported value, such as a module's, is skipped and reported, never loaded in part. A custom value is written
+//!   as a module value (`custom.rs`).
 //!
-//! Not done here: what is done with keys and values (`command/`, `tools/`).
+//! The decoded keys and values are used in `command/` and `tools/`.
 
 mod active_times;
 mod annotate;
@@ -58,14 +57,14 @@ pub use value::{read_value, read_value_with_rules};
 pub use write::{RdbFormat, write_value};
 pub use writer::FileWriter;
 
-/// The newest versions that are read: of Redis 8.12, and of Valkey 9.2.
+/// The newest supported versions: those of Redis 8.12 and Valkey 9.2.
 pub const REDIS_VERSION_MAX: u16 = 17;
 pub const VALKEY_VERSION_MAX: u16 = 81;
 
-/// Valkey's versions begin here.
+/// The first Valkey-specific version.
 const VALKEY_VERSION_MIN: u16 = 80;
 
-/// The version of values: that of Redis 5.
+/// The version written for plain values: that of Redis 5.
 pub const BASE_VERSION: u16 = 9;
 
 /// The version of functions: that of Redis 7.0.
@@ -83,20 +82,20 @@ const IDEMPOTENT_VERSION: u16 = 13;
 /// The version of a stream with released entries: that of Redis 8.8.
 const FULL_STREAM_VERSION: u16 = 14;
 
-/// How many times as long compressed strings may be once they are not.
+/// Limit on the ratio of decompressed bytes to input bytes.
 const INFLATION_MAX: usize = 16;
 
 const FOOTER_BYTES: usize = 10;
 
 const CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// Ends a payload.
+/// Appends a payload's footer: version and checksum.
 pub fn seal(payload: &mut Vec<u8>, version: u16) {
     payload.extend_from_slice(&version.to_le_bytes());
     payload.extend_from_slice(&CHECKSUM.checksum(payload).to_le_bytes());
 }
 
-/// The lowest version that has a payload's kind.
+/// The lowest version that supports a payload's value type.
 pub fn version_of(payload: &[u8]) -> u16 {
     match payload.first().copied() {
         Some(write::COUNTED_STREAM) => FUNCTIONS_VERSION,
@@ -110,7 +109,7 @@ pub fn version_of(payload: &[u8]) -> u16 {
 
 /// The version of a payload whose content came out of a file.
 pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
-    // From here on, the two mean different kinds by the same numbers.
+    // Above 21, Redis and Valkey use the same numbers for different types.
     let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
     match dialect {
         Dialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,
@@ -119,13 +118,13 @@ pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
     }
 }
 
-/// A payload's content, and whose it is. `None` where it is damaged, or of a version that is not known.
+/// Checks a payload's footer and returns its content and dialect. `None` if it is corrupt or its version is unknown.
 pub fn unseal(payload: &[u8]) -> Option<(&[u8], Dialect)> {
     let (content, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER_BYTES)?)?;
     let (version, checksum) = footer.split_first_chunk()?;
     let dialect = Dialect::of(u16::from_le_bytes(*version))?;
     let checked = &payload[..payload.len() - checksum.len()];
-    // As in Redis, 0 stands for one that was not taken.
+    // As in Redis, 0 means that no checksum was computed.
     let is_intact = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;
     is_intact.then_some((content, dialect))
 }

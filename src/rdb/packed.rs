@@ -1,13 +1,13 @@
-//! Small collections, each in one string. Their elements are texts or numbers; all come out as texts.
+//! Redis' compact encodings of small collections. Elements are strings or integers; all are decoded to strings.
 //!
 //! | form | head | element | end |
 //! |---|---|---|---|
 //! | listpack | bytes u32, elements u16 | kind and length, content, length of both in 7-bit groups | 255 |
-//! | ziplist | bytes u32, place of the last element u32, elements u16 | length of the one before: u8, or 254 and u32; kind and length, content | 255 |
+//! | ziplist | bytes u32, offset of the last element u32, elements u16 | length of the one before: u8, or 254 and u32; kind and length, content | 255 |
 //! | intset | bytes of a number u32, count u32 | the number | |
-//! | zipmap | a byte | length: u8, or 254 and u32; of values bytes to spare: u8; content, those bytes | 255 |
+//! | zipmap | a byte | length: u8, or 254 and u32; for values, padding length: u8; content, padding | 255 |
 //!
-//! All numbers are little-endian, but for the lengths of texts in a ziplist.
+//! All numbers are little-endian, except string lengths in a ziplist.
 
 use crate::resp::parse_int;
 
@@ -16,7 +16,7 @@ use super::strings::Strings;
 
 const END: u8 = 255;
 
-/// An element: its content is a text, or a number of so many bytes, or it is a number itself.
+/// An element's header: the byte length of a string or integer that follows, or an immediate integer.
 enum Element {
     Text(usize),
     Number(usize),
@@ -47,7 +47,7 @@ pub fn listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
             0x80..0xC0 => (1, Element::Text(low & 0x3F)),
             0xC0..0xE0 => {
                 let number = i64::from(first & 0x1F) << 8 | i64::from(reader.byte()?);
-                // 13 bits with their sign.
+                // Sign-extends 13 bits.
                 (2, Element::Immediate(number << 51 >> 51))
             }
             0xE0..0xF0 => {
@@ -131,8 +131,8 @@ impl Listpack {
         self.end_element(start);
     }
 
-    /// Behind each element stands its length, to be read from behind: 7 bits a byte, the highest first, and
-    /// all but the first with their top bit set.
+    /// Appends the element's length for backward traversal: 7 bits a byte, most significant first, with the top bit set
+    /// in all bytes but the first.
     fn end_element(&mut self, start: usize) {
         let length = self.bytes.len() - start;
         let groups = length_bytes(length);
@@ -148,14 +148,14 @@ impl Listpack {
         self.bytes.push(END);
         let length = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
-        // As many as fit, or "unknown".
+        // `u16::MAX` means that the count is unknown.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         self.bytes[4..LISTPACK_HEAD].copy_from_slice(&count.to_le_bytes());
         self.bytes
     }
 }
 
-/// Bytes of the length that stands behind an element of so many.
+/// The size of the trailing length field for an element of `length` bytes.
 fn length_bytes(length: usize) -> usize {
     match length {
         0..=127 => 1,

@@ -1,28 +1,28 @@
-//! Lengths and strings.
+//! RDB's length and string encodings.
 
 use crate::resp::parse_int;
 
 use super::lzf::decompress;
 
-/// Bytes of the longest text that is written as a number.
+/// Length of the longest string that can be integer-encoded.
 const DIGITS_MAX: usize = 11;
 
-/// Reads content from its front. `None` from any of its functions: the bytes make no sense.
+/// A cursor over encoded content. Its methods return `None` for malformed input.
 pub struct Reader<'b> {
     rest: &'b [u8],
-    /// Bytes that compressed strings may still grow to.
+    /// Remaining limit on decompressed bytes.
     budget: usize,
 }
 
-/// What stands before a string.
+/// The prefix of an encoded string.
 enum Length {
     Plain(usize),
-    /// A number, little-endian, in so many bytes.
+    /// A little-endian integer of this many bytes.
     Number(usize),
     Compressed,
 }
 
-/// Appends a number as lengths are.
+/// Appends a length-encoded number.
 #[inline]
 pub fn put_length(number: u64, out: &mut Vec<u8>) {
     match number {
@@ -39,7 +39,7 @@ pub fn put_length(number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a string: as a number, where it is a small one.
+/// Appends a string, integer-encoded if it is a 32-bit integer.
 #[inline]
 pub fn put_string(text: &[u8], out: &mut Vec<u8>) {
     if matches!(text, [b'-' | b'0'..=b'9', ..])
@@ -53,7 +53,7 @@ pub fn put_string(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// Appends a number as a string. False where it is too large for that.
+/// Appends an integer-encoded string. Returns false if the number needs more than 32 bits.
 #[inline]
 pub(super) fn put_number(number: i64, out: &mut Vec<u8>) -> bool {
     if let Ok(number) = i8::try_from(number) {
@@ -71,7 +71,7 @@ pub(super) fn put_number(number: i64, out: &mut Vec<u8>) -> bool {
 }
 
 impl<'b> Reader<'b> {
-    /// `decompressed_max`: bytes that all compressed strings together may have.
+    /// `decompressed_max` limits the total decompressed size of all compressed strings.
     pub fn new(content: &'b [u8], decompressed_max: usize) -> Self {
         Reader {
             rest: content,
@@ -79,7 +79,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    /// Bytes that what is read may still grow to.
+    /// The remaining limit on decompressed bytes.
     pub fn budget(&self) -> usize {
         self.budget
     }
@@ -104,7 +104,7 @@ impl<'b> Reader<'b> {
         Some(bytes)
     }
 
-    /// How many of something follow.
+    /// Reads a length-encoded count.
     pub fn count(&mut self) -> Option<usize> {
         match self.length()? {
             Length::Plain(count) => Some(count),
@@ -142,7 +142,7 @@ impl<'b> Reader<'b> {
     }
 }
 
-/// A little-endian number of up to 8 bytes with its sign.
+/// Decodes a signed little-endian integer of up to 8 bytes.
 pub(super) fn signed(bytes: &[u8]) -> i64 {
     let mut wide = [0; 8];
     wide[..bytes.len()].copy_from_slice(bytes);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn decompressed_size_is_limited() {
-        // Together they are no more than allowed.
+        // The limit applies to the total of all strings.
         let twice = [0xC3, 2, 1, 0, b'a', 0xC3, 2, 1, 0, b'a'];
         let mut reader = Reader::new(&twice, 1);
         assert_eq!(reader.string().unwrap(), b"a");

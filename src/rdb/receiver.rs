@@ -23,7 +23,8 @@ use super::{
     VALKEY_VERSION_MIN,
 };
 
-/// Who loads what is written. Every value gets the oldest type that keeps all that the receiver can hold.
+/// The server that will load the output. Each value gets the oldest type that preserves all the state that this server
+/// supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Receiver {
     /// Any server that knows the types that the data needs: nothing is left out.
@@ -32,8 +33,8 @@ pub enum Receiver {
     Redis(u16),
     /// A Valkey that reads up to this RDB version.
     Valkey(u16),
-    /// A replica that announces no version: Redis 7.0 or later. It is sent field expiry all the same, because 7.4 can
-    /// hold it. An older one then refuses the snapshot.
+    /// A replica that announces no version: Redis 7.0 or later. Field expiry is still sent, because 7.4 supports it; an
+    /// older replica then rejects the snapshot.
     UnknownRedis,
 }
 
@@ -74,7 +75,7 @@ const STREAM_STATE: [(Loss, u8); 4] = [
     (Loss::ReleasedEntries, FULL_STREAM),
 ];
 
-/// Whether a stream has this state, other than as a loader derives it from an older type. O(consumers).
+/// Whether a stream's `state` differs from the default that a loader derives from an older type. O(consumers).
 fn has_state(stream: &Stream, state: Loss) -> bool {
     let any_group = |test: &dyn Fn(&Group) -> bool| stream.groups().any(|(_, group)| test(group));
     match state {
@@ -154,7 +155,7 @@ impl Receiver {
         found.map(|(_, version)| Receiver::Valkey(*version))
     }
 
-    /// The newest of Redis' RDB versions of which it reads every type.
+    /// The newest Redis RDB version whose types the receiver all supports.
     fn redis_version(self) -> u16 {
         match self {
             Receiver::Lossless => REDIS_VERSION_MAX,
@@ -179,13 +180,13 @@ impl Receiver {
         }
     }
 
-    /// Whether it loads every file that a Redis or Valkey writes with this version.
+    /// Whether the receiver loads every file that Redis or Valkey writes with this version.
     pub fn reads_version(self, version: u16) -> bool {
         version <= self.redis_version()
             || matches!(self, Receiver::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
     }
 
-    /// Whether it loads a value of this type.
+    /// Whether the receiver loads a value of this type.
     pub fn reads_type(self, number: u8, dialect: Dialect) -> bool {
         let since = match (number, dialect) {
             _ if self == Receiver::Lossless => return true,
@@ -211,7 +212,7 @@ impl Receiver {
         self.expiring_hash_type().is_some()
     }
 
-    /// The type of a hash with expiring fields. `None`: it has no such type.
+    /// The type of a hash with expiring fields, if the receiver has one.
     pub(super) fn expiring_hash_type(self) -> Option<u8> {
         match self {
             Receiver::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
@@ -220,7 +221,7 @@ impl Receiver {
         }
     }
 
-    /// The oldest type that keeps all of a stream that the receiver can hold.
+    /// The oldest type that preserves all the stream's state that the receiver supports.
     pub(super) fn stream_type(self, stream: &Stream) -> u8 {
         let mut newest_first = STREAM_STATE.into_iter().rev();
         let needed = newest_first.find(|(state, number)| {
@@ -229,7 +230,7 @@ impl Receiver {
         needed.map_or(STREAM, |(_, number)| number)
     }
 
-    /// Reports what the receiver cannot hold of a value. Returns false if it cannot hold the value at all.
+    /// Reports the state of a value that the receiver would lose. Returns false if it cannot load the value at all.
     #[inline]
     pub fn check(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
         match value {

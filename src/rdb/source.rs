@@ -1,4 +1,4 @@
-//! Bytes from somewhere, looked at once: in a file, or as they come from a server.
+//! Buffered, single-pass RDB input from a file or a socket.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -10,21 +10,20 @@ use crate::limits::RDB_PART_BYTES;
 use super::CHECKSUM;
 use super::types::Shape;
 
-/// Bytes that are read at a time.
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Kinds of strings that have no length: numbers of 1, 2 and 4 bytes, and what is compressed.
+/// Special string encodings: 0 to 2 are integers of 1, 2 and 4 bytes; 3 is LZF.
 const INTEGER_KINDS: u8 = 3;
 const COMPRESSED: u8 = 3;
 
-/// Why bytes cannot be read on.
+/// An error in reading RDB input.
 #[derive(Debug)]
 pub enum RdbError {
-    /// There are none, for a reason of the system's.
+    /// The underlying reader failed.
     Io(io::Error),
-    /// They make no sense, or end too early. Where: behind so many bytes.
+    /// The input is malformed or truncated at this byte offset.
     Corrupt(u64, String),
-    /// They are of a kind or version that this build does not know. Where: behind so many bytes.
+    /// The type or version at this byte offset is unknown to this build.
     Unsupported(u64, String),
 }
 
@@ -40,7 +39,7 @@ impl fmt::Display for RdbError {
 
 impl std::error::Error for RdbError {}
 
-/// Where copied bytes go. Beyond its limit they are counted and not kept.
+/// A size-limited buffer for copied input. On overflow, it discards its content and all further bytes.
 #[derive(Default)]
 pub(super) struct CopyBuffer {
     pub bytes: Vec<u8>,
@@ -49,10 +48,10 @@ pub(super) struct CopyBuffer {
 }
 
 impl CopyBuffer {
-    /// Begins anew, for so many bytes at most.
+    /// Clears the buffer and sets its limit in bytes.
     pub fn reset(&mut self, limit: usize) {
         self.bytes.clear();
-        // A large one is not kept for the many small ones behind it.
+        // Release the capacity that a large value left.
         self.bytes.shrink_to(RDB_PART_BYTES * 2);
         self.limit = limit;
         self.overflowed = false;
@@ -70,16 +69,16 @@ impl CopyBuffer {
     }
 }
 
-/// Reads bytes, counts them and sums them up.
+/// A buffered reader that tracks its offset and checksum.
 pub(super) struct Source<R> {
     read: R,
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
-    /// Where the buffer begins.
+    /// The input offset of the buffer's first byte.
     buffer_offset: u64,
     digest: Option<Digest<'static, u64, Table<16>>>,
-    /// Up to here in the buffer, the digest knows of them.
+    /// The buffer is checksummed up to this index.
     digested: usize,
 }
 
@@ -97,18 +96,18 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// How many bytes were taken.
+    /// The number of bytes consumed.
     pub fn position(&self) -> u64 {
         self.buffer_offset + self.start as u64
     }
 
-    /// The sum of all that was taken, once.
+    /// The checksum of all consumed bytes. Later calls return 0.
     pub fn checksum(&mut self) -> u64 {
         self.digest_consumed();
         self.digest.take().map_or(0, |digest| digest.finalize())
     }
 
-    /// What was read and not taken, and where the rest comes from.
+    /// Returns the unconsumed buffered bytes and the underlying reader.
     pub fn into_rest(self) -> (Vec<u8>, R) {
         (self.buffer[self.start..self.end].to_vec(), self.read)
     }
@@ -120,7 +119,7 @@ impl<R: Read> Source<R> {
         self.digested = self.start;
     }
 
-    /// Reads on. False at the end.
+    /// Refills the buffer. Returns false at end of input.
     #[cold]
     fn fill(&mut self) -> Result<bool, RdbError> {
         self.digest_consumed();
@@ -174,7 +173,7 @@ impl<R: Read> Source<R> {
         Ok(array)
     }
 
-    /// Copies so many bytes.
+    /// Copies `count` bytes.
     pub fn copy(&mut self, mut count: u64, out: &mut CopyBuffer) -> Result<(), RdbError> {
         while count > 0 {
             if self.start == self.end && !self.fill()? {
@@ -188,7 +187,7 @@ impl<R: Read> Source<R> {
         Ok(())
     }
 
-    /// Copies a number, and answers it; `Err` within: the kind of a string that has none.
+    /// Copies a length and returns it. The inner `Err` holds a special string encoding found in its place.
     #[inline]
     fn length_or_kind(&mut self, out: &mut CopyBuffer) -> Result<Result<u64, u8>, RdbError> {
         let first = self.byte()?;
@@ -222,7 +221,7 @@ impl<R: Read> Source<R> {
         length.map_err(|_| self.corrupt("expected a number, found a string"))
     }
 
-    /// Copies a string as it is.
+    /// Copies a string without decoding it.
     #[inline]
     pub fn string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
         match self.length_or_kind(out)? {
@@ -237,7 +236,7 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Copies what has these shapes. It never takes longer than there are bytes.
+    /// Copies data with this layout, in time bounded by the input's length.
     pub fn shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
         for shape in shapes {
             match shape {

@@ -1,9 +1,9 @@
-//! Streams. Their entries lie in listpacks, each of which says first what most of its entries have in common.
+//! Decodes streams. Entries are stored in listpacks, each headed by the field names that most of its entries share.
 //!
 //! | elements | of |
 //! |---|---|
-//! | entries, deleted ones, count of fields, fields, 0 | the listpack |
-//! | flags (1 deleted, 2 with those fields), ms and seq less those of the listpack's id | each entry |
+//! | entry count, deleted count, field count, shared fields, 0 | the listpack |
+//! | flags (1 deleted, 2 uses the shared fields), ms and seq as deltas from the listpack's id | each entry |
 //! | values; or count of fields, each with its value | |
 //! | count of this entry's elements | |
 
@@ -21,9 +21,8 @@ use super::strings::Strings;
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// What Redis has come to save of a stream: from 7.0 on how many entries there were, from 7.2 on when
-/// consumers were active, from 8.6 on which messages of whom came already, from 8.8 on what is pending and was
-/// released by who had it.
+/// The generations of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
+/// producers, and 8.8 released pending entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Layout {
     Entries,
@@ -36,7 +35,7 @@ pub enum Layout {
 /// The consumer that gets released entries under [`StreamRules::V1`], where every pending entry has one.
 const RELEASED: &[u8] = b"released";
 
-/// The stream that follows. `None`, here and below: the bytes make no sense.
+/// Reads a stream. All readers in this file return `None` for malformed input.
 pub fn stream(
     reader: &mut Reader<'_>,
     layout: Layout,
@@ -54,7 +53,7 @@ pub fn stream(
     let last_id = read_id(reader)?;
     let (mut max_deleted_id, mut added) = (StreamId::MIN, len as u64);
     if layout >= Layout::Counts {
-        // The first id is that of the first entry.
+        // Skip the first id, which the first entry already gives.
         read_id(reader)?;
         (max_deleted_id, added) = (read_id(reader)?, reader.count()? as u64);
     }
@@ -104,8 +103,8 @@ fn idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
     Some(idempotency)
 }
 
-/// Appends the entries of a listpack that begins at the id `first`. Names that entries share may be long, so the
-/// stream takes at most `bytes_max`.
+/// Appends the entries of a listpack whose base id is `first`. Shared field names are expanded for each entry, so
+/// `bytes_max` limits the stream's size.
 fn entries<'e>(
     first: StreamId,
     elements: &mut impl Iterator<Item = &'e [u8]>,
@@ -121,7 +120,7 @@ fn entries<'e>(
     next(elements).filter(|end| *end == 0)?;
     for _ in 0..left {
         let (flags, ms, seq) = (next(elements)?, next(elements)?, next(elements)?);
-        // The second part may be less than that of the listpack's id.
+        // The sequence delta may be negative.
         let id = StreamId {
             ms: first.ms.wrapping_add_signed(ms),
             seq: first.seq.wrapping_add_signed(seq),
@@ -222,7 +221,7 @@ fn id(bytes: [u8; 16]) -> StreamId {
     }
 }
 
-/// An id as two numbers.
+/// Reads an id stored as two lengths.
 fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
     Some(StreamId {
         ms: reader.count()? as u64,

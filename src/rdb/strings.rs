@@ -1,9 +1,9 @@
-//! Many strings in few allocations: a payload may hold one in each two of its bytes.
+//! A list of strings in one buffer. A payload can hold a string every two bytes, too many to allocate separately.
 
 #[derive(Debug, Default)]
 pub struct Strings {
     bytes: Vec<u8>,
-    /// Where each ends in `bytes`.
+    /// The end offset of each string in `bytes`.
     ends: Vec<usize>,
 }
 
@@ -30,7 +30,7 @@ impl Strings {
         })
     }
 
-    /// Each with the one behind it. `None`: the last is alone.
+    /// The strings in consecutive pairs, or `None` if their count is odd.
     pub fn pairs(&self) -> Option<impl Iterator<Item = (&[u8], &[u8])>> {
         let mut strings = self.iter();
         let pairs = std::iter::from_fn(move || strings.next().zip(strings.next()));

@@ -1,8 +1,8 @@
-//! The kinds of values: what their bytes look like, so that they can be told from what follows.
+//! RDB value types and their byte layouts, which let the reader find a value's end without decoding it.
 
 use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, VALKEY_VERSION_MIN};
 
-/// Whose numbers of kinds count, where the two differ.
+/// Selects Redis' or Valkey's type numbers where the two differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     Redis,
@@ -10,7 +10,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// That of a version; `None`: it is not known.
+    /// The dialect of an RDB version, or `None` if the version is unknown.
     pub fn of(version: u16) -> Option<Dialect> {
         match version {
             1..=REDIS_VERSION_MAX => Some(Dialect::Redis),
@@ -20,36 +20,36 @@ impl Dialect {
     }
 }
 
-/// What follows, piece by piece.
+/// One component of a value's byte layout.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Shape {
-    /// A number as lengths are.
+    /// A length-encoded number.
     Length,
     String,
-    /// So many bytes.
+    /// A fixed number of bytes.
     Bytes(usize),
     /// A score as it was written until Redis 4.
     OldScore,
-    /// A count, and so many times these.
+    /// A count, then that many repetitions of these shapes.
     Repeated(&'static [Shape]),
-    /// A module's values, each with its kind before it, up to an end.
+    /// Module fields, each preceded by an opcode, up to the end opcode.
     Module,
-    /// An array of Redis 8.8: count, where the next element goes, elements.
+    /// An array of Redis 8.8: count, insert position, elements.
     Array,
 }
 
 use Shape::{Array, Bytes, Length, Module, OldScore, Repeated, String};
 
-/// What becomes of a value.
+/// How the file reader handles a value type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadMode {
-    /// It is taken as a whole.
+    /// Read in one piece.
     Whole,
-    /// Its last shape is one that repeats: a large one comes in parts, each of which is a value.
+    /// The last shape repeats, so a large value is split into parts, each a valid value.
     Parts,
-    /// Its fields' names stand in a template of the file.
+    /// The field names come from a template earlier in the file.
     Templated,
-    /// There is nothing that could hold it.
+    /// Unsupported.
     Skip,
 }
 
@@ -65,13 +65,13 @@ const ID: Shape = Bytes(16);
 const TIME: Shape = Bytes(8);
 
 const NODES: Shape = Repeated(&[String, String]);
-/// Entries that are pending: id, when delivered, how often.
+/// Pending entries: id, delivery time, delivery count.
 const PENDING: Shape = Repeated(&[ID, TIME, Length]);
-/// Consumers: name, when seen, ids.
+/// Consumers: name, seen time, pending ids.
 const CONSUMERS: Shape = Repeated(&[String, TIME, Repeated(&[ID])]);
-/// The same with when they were active.
+/// Consumers: name, seen time, active time, pending ids.
 const ACTIVE_CONSUMERS: Shape = Repeated(&[String, TIME, TIME, Repeated(&[ID])]);
-/// Messages that producers must not repeat: how long and how many are kept, each producer's, two counts.
+/// Idempotency state: retention time, size limit, each producer's messages, two counters.
 const IDEMPOTENT: [Shape; 5] = [
     Length,
     Length,
@@ -96,7 +96,7 @@ const fn kind(
 
 use ReadMode::{Parts, Skip, Templated, Whole};
 
-/// Those that Redis and Valkey share.
+/// Types that Redis and Valkey share.
 #[rustfmt::skip]
 const SHARED: &[RdbType] = &[
     kind(0, "string", Whole, &[String]),
@@ -130,7 +130,7 @@ const SHARED: &[RdbType] = &[
     ]),
 ];
 
-/// Redis' own, from 7.4 on.
+/// Redis-only types, from 7.4 on.
 #[rustfmt::skip]
 const REDIS: &[RdbType] = &[
     kind(22, "hash", Parts, &[Repeated(&[Length, String, String])]),
@@ -151,7 +151,7 @@ const REDIS: &[RdbType] = &[
     kind(29, "hash", Whole, &[Repeated(&[String]), String]),
     kind(30, "hash", Templated, &[String]),
     kind(31, "hash", Parts, &[Repeated(&[String, String])]),
-    // So many strings follow as its template has fields.
+    // One string follows for each field of the template.
     kind(32, "hash", Templated, &[Length]),
     kind(33, "roaring bitmap", Skip, &[Length, String]),
     kind(34, "set with members that expire", Skip, &[TIME, String]),
@@ -159,14 +159,14 @@ const REDIS: &[RdbType] = &[
     kind(36, "rate limiter", Skip, &[Length]),
 ];
 
-/// Valkey's own, from 9.0 on.
+/// Valkey-only types, from 9.0 on.
 #[rustfmt::skip]
 const VALKEY: &[RdbType] = &[
     kind(22, "hash", Parts, &[Repeated(&[String, String, TIME])]),
     kind(23, "path hash", Skip, &[Repeated(&[String, Repeated(&[String, String])])]),
 ];
 
-/// What a value begins with that has this number.
+/// Looks up a value type by its number.
 pub(super) fn find(number: u8, dialect: Dialect) -> Option<&'static RdbType> {
     let specific = match dialect {
         Dialect::Redis => REDIS,

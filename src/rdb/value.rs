@@ -1,4 +1,4 @@
-//! A key's value.
+//! Decodes RDB values.
 
 use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{parse_double, parse_int};
@@ -12,8 +12,7 @@ use super::stream::{Layout, stream};
 use super::strings::Strings;
 use super::types::Dialect;
 
-/// The value that is all of a payload's content. `None` where the bytes make no sense, or are of a kind that is
-/// not taken.
+/// Decodes a payload's content, which must be exactly one value. `None` if it is malformed or of an unsupported type.
 pub fn read_value(content: &[u8], dialect: Dialect, limits: &EncodingLimits) -> Option<Value> {
     read_value_with_rules(content, dialect, limits, StreamRules::V2)
 }
@@ -79,7 +78,7 @@ pub fn read_value_with_rules(
     (reader.is_empty() && !value.is_empty_collection()).then_some(value)
 }
 
-/// A count, and so many times `each` strings.
+/// Reads a count, then `count * each` strings.
 fn plain(from: &mut Reader<'_>, each: usize) -> Option<Strings> {
     let mut strings = Strings::default();
     for _ in 0..from.count()?.checked_mul(each)? {
@@ -96,7 +95,7 @@ fn packed(from: &mut Reader<'_>, unpack: Unpack) -> Option<Strings> {
     Some(strings)
 }
 
-/// A list's nodes: a count, and so many times what `node` reads.
+/// Reads a quicklist: a count, then that many nodes.
 fn nodes(
     from: &mut Reader<'_>,
     node: fn(&mut Reader<'_>, &mut Strings) -> Option<()>,
@@ -129,7 +128,7 @@ fn list(elements: &Strings, limits: &EncodingLimits) -> Value {
     list.into_value()
 }
 
-/// `None`, here and below: something is there twice.
+/// Returns `None` for a duplicate element, as do the builders below.
 fn set(members: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let mut set = Set::with_size_hint(1, members.iter().next()?, limits);
     for member in members.iter() {
@@ -146,11 +145,11 @@ fn hash(fields: &Strings, limits: &EncodingLimits) -> Option<Value> {
     Some(hash.into_value())
 }
 
-/// A hash of which some fields expire.
+/// Builds a hash with expiring fields.
 #[derive(Default)]
 struct ExpiringHashBuilder {
     hash: Hash,
-    /// What is to expire: it makes the hash a large one, so it comes last.
+    /// Applied last, because setting an expiry converts the hash to its large form.
     times: Vec<(Vec<u8>, u64)>,
 }
 
@@ -176,7 +175,7 @@ impl ExpiringHashBuilder {
     }
 }
 
-/// A count, and so many fields with values, each with when it expires.
+/// Reads a count, then that many fields with value and expiry.
 fn expiring(
     from: &mut Reader<'_>,
     limits: &EncodingLimits,
@@ -190,7 +189,7 @@ fn expiring(
     Some(fields.finish())
 }
 
-/// Field, value, and when it expires, in turn; 0: never.
+/// Reads a listpack of (field, value, expiry) triples; an expiry of 0 means never.
 fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<Value> {
     let elements = packed(from, listpack)?;
     let mut elements = elements.iter();
@@ -208,7 +207,7 @@ fn expiring_listpack(from: &mut Reader<'_>, limits: &EncodingLimits) -> Option<V
     Some(fields.finish())
 }
 
-/// Fields in one place and their values in another, which may begin with the template's number.
+/// Builds a hash from separate lists of fields and values. The values may start with the template's number.
 fn templated(fields: &Strings, values: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let skipped = values
         .len()
@@ -221,7 +220,7 @@ fn templated(fields: &Strings, values: &Strings, limits: &EncodingLimits) -> Opt
     Some(hash.into_value())
 }
 
-/// Members and scores in turn.
+/// Builds a sorted set from alternating members and scores.
 fn sorted_set(elements: &Strings, limits: &EncodingLimits) -> Option<Value> {
     let mut set = SortedSet::default();
     for (member, score) in elements.pairs()? {
@@ -230,7 +229,7 @@ fn sorted_set(elements: &Strings, limits: &EncodingLimits) -> Option<Value> {
     Some(set.into_value())
 }
 
-/// A count, and so many members with their scores.
+/// Reads a count, then that many members with their scores.
 fn scored(
     from: &mut Reader<'_>,
     score: fn(&mut Reader<'_>) -> Option<f64>,
@@ -248,7 +247,7 @@ fn add(set: &mut SortedSet, member: &[u8], score: f64, limits: &EncodingLimits) 
     is_new.then_some(())
 }
 
-/// A text behind its length, or a byte that stands for what is no finite number.
+/// Reads a score as length-prefixed text. Lengths 253 to 255 stand for NaN and the infinities.
 fn old_score(from: &mut Reader<'_>) -> Option<f64> {
     match from.byte()? {
         255 => Some(f64::NEG_INFINITY),
@@ -290,19 +289,19 @@ mod tests {
         \x97\xa2\x01\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01\x01e\xb2-\xa7\x97\xa2\x01\0\0\0\
         \x01h\x07\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\0\0";
 
-    /// The same as 7.2 writes it: of each consumer it says when it was active, too.
+    /// `STREAM` in the format of Redis 7.2, which adds each consumer's active time.
     fn stream_of_7_2() -> Vec<u8> {
         let mut bytes = [&[21], &STREAM[1..]].concat();
         for name in [b"\x01c", b"\x01d", b"\x01e"] {
             let start = memchr::memmem::rfind(&bytes, name).expect("the consumer's name");
-            // Behind the name it says when it was seen.
+            // The seen time follows the name.
             let at = start + name.len() + 8;
             bytes.splice(at..at, [255; 8]);
         }
         bytes
     }
 
-    /// What Redis 7.0 does not write, and 7.2 reads.
+    /// Payloads in the encodings of various Redis versions, each with its expected rendering.
     fn contents() -> Vec<(Vec<u8>, &'static str)> {
         let string = |bytes: &[u8]| [&[bytes.len() as u8], bytes].concat();
         let listpack = string(&[&LISTPACK[..], &[255]].concat());
@@ -361,7 +360,7 @@ mod tests {
         words.join(" ")
     }
 
-    /// Entries, then each group with its consumers and what is pending with them.
+    /// Renders the entries, then each group with its consumers and their pending ids.
     fn render_stream(stream: &Stream) -> Vec<String> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let id = |id: StreamId| format!("{}-{}", id.ms, id.seq);
@@ -396,12 +395,12 @@ mod tests {
         for content in [
             &[][..],
             &[0],
-            // Nothing in it; a member twice; a score that is none; something behind the end.
+            // An empty set; a duplicate member; a NaN score; trailing bytes.
             &[2, 0],
             &[2, 2, 1, b'a', 1, b'a'],
             &[3, 1, 1, b'a', 253],
             &[0, 1, b'a', b'b'],
-            // A stream that is cut; a number of elements that nobody has sent.
+            // A truncated stream; an element count beyond the input.
             &[21, 0],
             &[1, 0x81, 255, 255, 255, 255, 255, 255, 255, 255],
         ] {

@@ -1,4 +1,4 @@
-//! Values in the RDB types that their receiver reads.
+//! Encodes values in the RDB types that their receiver reads.
 
 use std::ops::{Deref, DerefMut};
 
@@ -20,53 +20,52 @@ const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 15;
 
-/// Streams that add, in turn: counters, consumers' active times, idempotent producers.
+/// Stream types that successively add counters, consumers' active times and idempotent producers.
 pub(super) const COUNTED_STREAM: u8 = 19;
 pub(super) const EXACT_STREAM: u8 = 21;
 pub(super) const IDEMPOTENT_STREAM: u8 = 26;
 
-/// A stream with idempotent producers or released entries, as Redis 8.8 has it: no older kind holds both.
+/// The stream type of Redis 8.8, the first to hold both idempotent producers and released entries.
 pub(super) const FULL_STREAM: u8 = 27;
 
-/// A hash of which fields expire, as Redis 7.4 has it: no older kind could say so.
+/// A hash with expiring fields, from Redis 7.4 on.
 pub(super) const HASH_METADATA: u8 = 24;
 
-/// The same in Valkey 9.
+/// A hash with expiring fields in Valkey 9.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 
-/// Entries and bytes of a stream's listpack, as Redis has them unless it is told otherwise.
+/// Entry and byte limits of a stream's listpack: Redis' defaults.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
 
-/// An entry has the fields that its listpack names first.
+/// Entry flag: the entry uses its listpack's shared field names.
 const SAME_FIELDS: i64 = 2;
 
 const ID_BYTES: usize = 16;
 
-/// Bytes of strings that are compressed where that saves as many as the second says: as Redis does.
+/// As in Redis, a string of at least this length is compressed if that saves `COMPRESSED_GAIN` bytes.
 const COMPRESSED_MIN: usize = 21;
 const COMPRESSED_GAIN: usize = 4;
 
-/// What such a string begins with.
+/// The first byte of a compressed string.
 const COMPRESSED: u8 = 0xC3;
 
-/// For whom a value is written.
+/// Selects the RDB types in which a value is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RdbFormat {
-    /// For Redis and Valkey since 5. Of a stream it does not say how many entries there ever were, nor when
-    /// consumers were active.
+    /// For Valkey, and Redis since 5. Omits a stream's entry counters and its consumers' active times.
     Plain,
     /// For this server, and Redis since 7.2.
     Exact,
-    /// The oldest type that keeps all that the receiver can hold; see [`Receiver::check`]. In a type before Redis 8.8,
-    /// released stream entries belong to the consumer with the empty name.
+    /// The oldest type that preserves all the state that the receiver supports; see [`Receiver::check`]. In types
+    /// before Redis 8.8, released stream entries go to the consumer with the empty name.
     For(Receiver),
 }
 
-/// What a value is appended to.
+/// An output buffer with optional string compression.
 pub(super) struct RdbOutput<'o> {
     pub bytes: &'o mut Vec<u8>,
-    /// Compresses strings, where they are to be.
+    /// `None` disables compression.
     pub compressor: Option<&'o mut Compressor>,
 }
 
@@ -108,7 +107,7 @@ fn put_compressed(text: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) {
     out.append(&mut packed);
 }
 
-/// Appends a value's kind and content. O(size of the value).
+/// Appends a value's type byte and content. O(size of the value).
 pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
     out.push(kind_of(value, format));
     let mut out = RdbOutput {
@@ -148,7 +147,7 @@ fn kind_of_stream(stream: &Stream, format: RdbFormat) -> u8 {
     }
 }
 
-/// Appends what stands behind the kind.
+/// Appends a value's content, without the type byte.
 #[inline]
 pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut RdbOutput<'_>) {
     match value {
@@ -254,7 +253,7 @@ fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
     put_length(idempotency.duplicates, out);
 }
 
-/// Appends the next entries, as `stream.rs` says. What the first is made of is said once.
+/// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
 fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
     let (mut node, mut bytes) = (Vec::new(), 0);
     while node.len() < NODE_ENTRIES
@@ -306,7 +305,7 @@ fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
     let is_exact = kind >= EXACT_STREAM;
     put_id(group.last_id, out);
     if kind >= COUNTED_STREAM {
-        // As -1 it is unknown.
+        // -1 means unknown.
         put_length(group.entries_read.unwrap_or(u64::MAX), out);
     }
     put_length(group.pending() as u64, out);
@@ -315,7 +314,7 @@ fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         put_length(pending.deliveries, out);
     }
-    // In older kinds every pending entry has a consumer.
+    // In older types every pending entry has a consumer.
     let orphans = match kind {
         FULL_STREAM => Vec::new(),
         _ => group.released().collect(),
@@ -327,7 +326,7 @@ fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
             out.string(name);
             out.extend_from_slice(&seen_ms.to_le_bytes());
             if is_exact {
-                // As -1 it never was.
+                // -1 means never active.
                 out.extend_from_slice(&active_ms.unwrap_or(u64::MAX).to_le_bytes());
             }
             if name.is_empty() {
@@ -437,7 +436,7 @@ mod tests {
             if value.type_name() != "stream" {
                 assert_eq!(image(&read), image(&value), "{}", value.type_name());
             }
-            // Blocks of a stream are made anew: it is written as it was.
+            // Loading rebuilds a stream's blocks, so its image may differ, but its RDB encoding must not.
             let mut again = Vec::new();
             write_value(read.view(), RdbFormat::Exact, &mut again);
             assert!(again == exact, "{}", value.type_name());

@@ -1,4 +1,4 @@
-//! A file that is written key by key, as `file.rs` says.
+//! Writes an RDB file key by key. `file.rs` describes the format.
 
 use crc::{Digest, Table};
 
@@ -17,7 +17,7 @@ pub(super) fn put_aux(name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     put_string(value, out);
 }
 
-/// Writes into memory, from where it is taken now and then. Long strings are compressed.
+/// Encodes into a buffer that the caller drains with [`FileWriter::take`]. Long strings are compressed.
 pub struct FileWriter {
     out: Vec<u8>,
     format: RdbFormat,
@@ -27,8 +27,8 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    /// Begins a file with these names and texts about it. `has_functions`: libraries are to come, which no
-    /// server before Redis 7.0 reads.
+    /// Starts a file with the auxiliary fields `aux`. Set `has_functions` if function libraries will follow; they need
+    /// Redis 7.0.
     pub fn new(format: RdbFormat, has_functions: bool, aux: &[(&str, &str)]) -> FileWriter {
         static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
         let version = match has_functions {
@@ -58,7 +58,7 @@ impl FileWriter {
         put_aux(name, value, &mut self.out);
     }
 
-    /// Bytes that wait to be taken.
+    /// The number of buffered bytes.
     pub fn len(&self) -> usize {
         self.out.len()
     }
@@ -67,14 +67,14 @@ impl FileWriter {
         self.out.is_empty()
     }
 
-    /// What was written since the last time.
+    /// Drains the buffer.
     pub fn take(&mut self) -> Vec<u8> {
         self.digest.update(&self.out);
         let capacity = self.out.capacity();
         std::mem::replace(&mut self.out, Vec::with_capacity(capacity))
     }
 
-    /// The code of a library of functions.
+    /// Appends a function library's code.
     pub fn library(&mut self, code: &[u8]) {
         self.out.push(245);
         put_string(code, &mut self.out);
@@ -98,7 +98,7 @@ impl FileWriter {
         write_content(value, format, &mut out);
     }
 
-    /// The same for a value that is already encoded, as type `kind`.
+    /// Appends a key whose value is already encoded as type `kind`.
     #[inline]
     pub(super) fn encoded_entry(
         &mut self,
@@ -123,7 +123,7 @@ impl FileWriter {
         out.extend_from_slice(content);
     }
 
-    /// Ends the file. What is left of it.
+    /// Ends the file and returns the remaining bytes.
     pub fn finish(mut self) -> Vec<u8> {
         self.out.push(255);
         self.digest.update(&self.out);

@@ -5,7 +5,7 @@ use crate::command::dropped_writes;
 
 use super::Cluster;
 
-/// The step's own arguments: the number of the following, the position before it and the one after it.
+/// The arguments before the commands: the session number, and the positions before and after the batch.
 const HEAD_ARGUMENTS: usize = 3;
 
 pub struct Batch {

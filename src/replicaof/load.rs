@@ -16,10 +16,10 @@ use super::Cluster;
 use super::batch::Batch;
 use super::translate::{append, command, database, missing_database};
 
-/// How often the source is told that somebody is there.
+/// How often a keepalive is sent to the source while loading.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads from a connection that is written to in between.
+/// Reads from a connection that is also used for sending keepalives.
 struct Shared<'r>(&'r RefCell<&'r mut RespClient>);
 
 impl Read for Shared<'_> {
@@ -28,11 +28,11 @@ impl Read for Shared<'_> {
     }
 }
 
-/// Takes all of the data in. Returns the position `to` with the database that the stream has
-/// selected there, and the dropped keys if they are counted.
+/// Loads the snapshot. Returns the position `to` with the database that the stream has selected there, and the dropped
+/// keys if they are counted.
 ///
 /// # Errors
-/// What went wrong. Where keys were taken, the next attempt begins anew.
+/// The transfer or a batch failed. If any keys were loaded, the next attempt is a full sync again.
 pub fn load(
     cluster: &impl Cluster,
     source: &Source,
@@ -58,7 +58,7 @@ pub fn load(
     Ok((to, dropped))
 }
 
-/// Answers what was read behind the data, and the dropped keys.
+/// Logs all items of the snapshot. Returns the bytes read past its end, and the dropped keys.
 fn load_items<'r>(
     cluster: &impl Cluster,
     source: &Source,
@@ -66,7 +66,7 @@ fn load_items<'r>(
     remote: &'r RefCell<&'r mut RespClient>,
     to: &mut SourcePosition,
 ) -> Result<(Vec<u8>, Option<Dropped>), String> {
-    // Steps of an earlier attempt, which may still come into the log, are no part of this one.
+    // A random id fences off batches of an earlier attempt that may still reach the log.
     let at = SourcePosition {
         phase: Phase::Loading,
         id: rand::random::<u64>().to_string(),
@@ -145,7 +145,7 @@ fn load_items<'r>(
     Ok((reader.into_rest().0, dropped))
 }
 
-/// Of a database that is here.
+/// Adds the commands that create one key, whose database must exist here.
 fn add_entry(entry: &Entry<'_>, dialect: Dialect, batch: &mut Batch) -> Result<(), String> {
     let db = entry.db as u8;
     let limits = EncodingLimits::default();

@@ -40,44 +40,44 @@ use crate::client::SourceLinkStatus;
 use crate::command::OVERTAKEN;
 use crate::resp_client::Endpoint;
 
-/// After how long a source is tried again that cannot be followed: first, and at most.
+/// The initial and maximum delay before reconnecting to a source.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// The outcome of a step.
+/// The outcome of applying a batch.
 pub struct Applied {
-    /// Commands that were answered with an error.
+    /// The number of commands that returned an error.
     pub failed: u64,
     pub first_error: Option<String>,
     /// All dropped writes since the full sync began. `None`: unknown.
     pub dropped: Option<Dropped>,
 }
 
-/// The cluster, as the thread that follows sees it.
+/// The replication thread's interface to the cluster.
 pub trait Cluster {
-    /// Waits until this node leads a cluster that follows a source, `at_least` so long. `None`: the node ends.
+    /// Waits for `at_least`, and until this node leads a cluster that has a source. `None` if the node is stopping.
     fn await_source(&self, at_least: Duration) -> Option<Arc<Source>>;
 
-    /// Whether that has not changed.
+    /// Whether this node still leads and still replicates from `source`.
     fn should_replicate(&self, source: &Source) -> bool;
 
     /// The cluster version.
     fn version(&self) -> u16;
 
-    /// How to get into the source.
+    /// The source's address, credentials and TLS settings.
     ///
     /// # Errors
-    /// What is wrong with the files that are needed for that.
+    /// The host is invalid, or the TLS files cannot be loaded.
     fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
 
-    /// Writes a step into the log, and waits until a quorum has it, on disk where it `is_durable`.
+    /// Logs a batch and waits until a quorum has it, on disk if `is_durable`.
     fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
 
-    /// Tells how it goes.
+    /// Updates the link status.
     fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
 }
 
-/// Follows whatever there is to follow, until the node ends.
+/// Replicates from the configured source whenever this node leads, until the node stops.
 pub fn run_replication(cluster: &impl Cluster) {
     let (mut backoff, mut last_error) = (Duration::ZERO, String::new());
     while let Some(source) = cluster.await_source(backoff) {
@@ -87,9 +87,9 @@ pub fn run_replication(cluster: &impl Cluster) {
             (backoff, last_error) = (BACKOFF_MIN, String::new());
             continue;
         };
-        // Another leader, or REPLICAOF, was first: no trouble, but a reason to look anew.
+        // Another leader or a `REPLICAOF` changed the position first. That is not a failure, so just retry.
         let is_superseded = error.text.starts_with(OVERTAKEN);
-        // What is the same again is said once.
+        // Log a repeated error only once.
         if error.text != last_error && !is_superseded {
             tracing::warn!(
                 "replication from {}:{} failed: {}",
@@ -107,7 +107,7 @@ pub fn run_replication(cluster: &impl Cluster) {
     }
 }
 
-/// Why following has ended.
+/// Why a connection to the source has ended.
 struct LinkError {
     text: String,
     /// The next attempt needs no backoff.

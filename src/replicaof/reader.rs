@@ -17,7 +17,7 @@ pub enum Skipped {
     Inline,
 }
 
-/// Reads one command at a time, from input that is cut anywhere. O(bytes).
+/// Reads one command at a time, from input that may be split anywhere. O(bytes).
 #[derive(Debug)]
 pub struct CommandReader {
     argument_bytes_max: usize,
@@ -25,7 +25,7 @@ pub struct CommandReader {
     /// The arguments so far, each with its line end, and where each of them ends.
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// Arguments that have not begun. `None` before the array's header.
+    /// The number of arguments not yet started. `None` before the array header.
     missing: Option<u64>,
     /// Bytes that the current argument still lacks.
     argument_left: u64,
@@ -121,7 +121,7 @@ impl CommandReader {
         self.skipped
     }
 
-    /// The arguments of a complete command. Of a skipped one, those before the limit.
+    /// The arguments of a complete command. For a skipped command, only those before the limit.
     pub fn arguments(&self) -> Vec<&[u8]> {
         let mut start = 0;
         let argument =
@@ -129,7 +129,7 @@ impl CommandReader {
         self.ends.iter().map(argument).collect()
     }
 
-    /// Goes on to the next command.
+    /// Prepares for the next command.
     pub fn reset(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(RDB_PART_BYTES);

@@ -11,26 +11,25 @@ use super::load::load;
 use super::stream::Stream;
 use super::{Cluster, LinkError};
 
-/// How long the source may be silent: it pings every 10 seconds unless it is told otherwise, and says that it
-/// lives while it prepares its data.
+/// The idle timeout. A source pings every 10 seconds by default, and sends keepalives while it prepares a snapshot.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
 /// version can load, and refuses the sync if the data does not fit.
 const VALKEY_VERSION: &str = "9.2.0";
 
-/// What the source has agreed to.
+/// The source's reply to `PSYNC`.
 enum Resync {
-    /// All of its data comes, and then what it wrote from this offset on.
+    /// A snapshot follows, then the stream from this offset.
     Full(SourcePosition),
-    /// What it has written since.
+    /// The stream continues from this offset.
     Partial(SourcePosition),
 }
 
-/// Follows a source until it is not to be followed any more.
+/// Replicates over one connection, until the source or the leadership changes.
 ///
 /// # Errors
-/// Why it cannot be.
+/// The connection, the sync or a batch failed.
 pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkError> {
     let endpoint = cluster.endpoint(source)?;
     let mut remote = endpoint.connect(TIMEOUT)?;
@@ -42,13 +41,13 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     let is_counted = source.dropped.is_some();
     let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
     if !can_resume {
-        // A new leader may not have heard yet how far the cluster is. All would be sent again for nothing.
+        // A new leader's position may be outdated. An empty batch verifies it, which avoids a needless full sync.
         Batch::default().commit(cluster, source, current, current, false)?;
     }
     let (position, dropped) = match send_psync(&mut remote, current, can_resume)? {
         Resync::Partial(position) => {
             if position != *current {
-                // The next step begins where the log says that the cluster is.
+                // Log the new replication id, since the next batch must start at the logged position.
                 Batch::default().commit(cluster, source, current, &position, false)?;
             }
             (position, source.dropped.clone())
@@ -88,7 +87,8 @@ pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkErro
     Stream::new(cluster, source, position, dropped).replicate(&mut remote)
 }
 
-/// Says what this understands. Not where it listens: a Sentinel would take it for a replica that it may command.
+/// Announces capabilities, but no listening port: a Sentinel would treat this node as a replica that it may
+/// reconfigure.
 fn handshake(remote: &mut RespClient) -> Result<(), String> {
     let requests: [&[&str]; 3] = [
         &["PING"],
@@ -99,7 +99,7 @@ fn handshake(remote: &mut RespClient) -> Result<(), String> {
     ];
     for words in requests {
         let reply = remote.call(words).map_err(|error| error.to_string())?;
-        // An old server does not know all of it, and does without.
+        // Ignore other errors: an old server rejects options that it does not know.
         if let Reply::Error(text) = reply
             && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
         {
@@ -109,7 +109,7 @@ fn handshake(remote: &mut RespClient) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the source runs in cluster mode, if its user may ask that.
+/// Whether the source runs in cluster mode. False if the user may not run `INFO`.
 fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
     let info = remote
         .call(&["INFO", "cluster"])
@@ -122,7 +122,7 @@ fn send_psync(
     position: &SourcePosition,
     can_resume: bool,
 ) -> Result<Resync, String> {
-    // It names the first byte that is wanted.
+    // `PSYNC` takes the offset of the first missing byte.
     let next = (position.offset + 1).to_string();
     let request = match can_resume {
         true => ["PSYNC", &position.id, &next],
@@ -136,7 +136,7 @@ fn send_psync(
         let text = String::from_utf8_lossy(&line).into_owned();
         let words: Vec<&str> = text.split(' ').collect();
         return match words[..] {
-            // A sign of life.
+            // A keepalive.
             [""] => continue,
             ["+FULLRESYNC", id, offset] => Ok(Resync::Full(SourcePosition {
                 phase: Phase::Streaming,
@@ -147,7 +147,7 @@ fn send_psync(
                 db: 0,
             })),
             ["+CONTINUE"] if can_resume => Ok(Resync::Partial(position.clone())),
-            // It has another history since, which goes on from the same place.
+            // The source has a new replication id that continues at the same offset.
             ["+CONTINUE", id] if can_resume => Ok(Resync::Partial(SourcePosition {
                 id: id.to_string(),
                 ..position.clone()

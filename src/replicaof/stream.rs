@@ -21,31 +21,30 @@ use super::translate::{
 };
 use super::{Cluster, LinkError};
 
-/// How often the source is told how far the cluster is, as Redis' replicas do.
+/// How often the offset is acknowledged, as by a Redis replica.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a wait for more may take before that is done.
+/// The read timeout, so that acknowledgements are sent while the source is idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For how long the source may be silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Distinct reasons for dropped writes that one connection logs.
 const LOGGED_REASONS_MAX: usize = 1000;
 
-/// Following it, command by command.
+/// The state of applying one connection's command stream.
 pub struct Stream<'c, C> {
     cluster: &'c C,
     source: &'c Source,
-    /// How far the cluster is, and how far with the batch.
+    /// The committed position, and the position after the pending batch.
     position: SourcePosition,
     next: SourcePosition,
-    /// The writes that were dropped up to `position`. `None`: unknown.
+    /// The writes that were dropped up to `position`. `None` if unknown.
     dropped: Option<Dropped>,
     batch: Batch,
     committed: Instant,
     in_transaction: bool,
-    /// The source wants to know how far the cluster is.
+    /// The source has sent `REPLCONF GETACK`.
     ack_requested: bool,
     logged_reasons: HashSet<String>,
 }
@@ -79,10 +78,10 @@ impl<'c, C: Cluster> Stream<'c, C> {
         }
     }
 
-    /// Takes what comes until the source is not to be followed any more, or needs a full sync.
+    /// Applies the stream until the source or the leadership changes, or a full sync is needed.
     ///
     /// # Errors
-    /// Why that ends before.
+    /// The connection or a batch failed.
     pub fn replicate(mut self, remote: &mut RespClient) -> Result<(), LinkError> {
         let first_offset = self.position.offset;
         self.run(remote).map_err(|mut error| {
@@ -128,7 +127,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
         }
     }
 
-    /// Takes the commands that have come whole, as many as make a batch.
+    /// Consumes all complete commands in the input, and commits each full batch.
     fn read_commands(
         &mut self,
         reader: &mut CommandReader,
@@ -179,7 +178,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
                 let db = words.get(1).and_then(|db| parse_int(db));
                 self.next.db = database(db.ok_or("invalid SELECT in the stream")?);
             }
-            // Valkey replicates the state of slot migrations, which is no data.
+            // Valkey replicates the state of slot migrations, which is not data.
             b"cluster" if is(1, b"setslot") => {}
             _ if has_database => self.log(words, self.next.db)?,
             b"flushdb" => {}
@@ -205,7 +204,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
                 return Ok(());
             }
         };
-        // A transaction that does not fit into one step is applied in several: whole, but not atomically.
+        // A transaction that exceeds one batch is applied in several: completely, but not atomically.
         let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
             || (self.batch.commands() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
                 && self.cluster.version() < version::SECOND);
@@ -216,7 +215,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
         Ok(())
     }
 
-    /// A module's command, or one of a later server: without it the rest is still worth having.
+    /// Skips and counts an unsupported write, such as a module's command, so that replication can continue.
     #[cold]
     fn drop_write(&mut self, reason: String) {
         self.batch.drop_write(&reason);
@@ -230,7 +229,7 @@ impl<'c, C: Cluster> Stream<'c, C> {
     fn commit(&mut self) -> Result<(), String> {
         let batch = std::mem::take(&mut self.batch);
         let is_empty = batch.is_empty();
-        // Signs of life alone need no place in the log of their own, but for who waits for an offset.
+        // Pings alone are logged at most once per interval, only so that the logged offset advances.
         if is_empty && self.committed.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
@@ -241,13 +240,13 @@ impl<'c, C: Cluster> Stream<'c, C> {
         Ok(())
     }
 
-    /// Tells the source up to where a quorum has all. Repeating an old offset keeps the link alive.
+    /// Acknowledges the offset up to which a quorum has every write. Repeating an old offset keeps the link alive.
     fn acknowledge(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
         self.ack_requested = false;
         let offset = match self.dropped.as_ref().map(Dropped::complete_offset) {
             None => 0,
             Some(Some(offset)) => offset,
-            // What came since and holds nothing to write is here as well.
+            // The bytes since the last commit contain no write, so they can be acknowledged too.
             Some(None) if self.batch.is_empty() && !self.in_transaction => self.next.offset,
             Some(None) => self.position.offset,
         };

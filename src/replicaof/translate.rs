@@ -9,16 +9,16 @@ use crate::limits::{ARGS_MAX_VERSION_1, DATABASES};
 use crate::resp::parse_int;
 use crate::value::{Value, ValueRef};
 
-/// Bytes of elements that go with one command.
+/// The approximate bytes of elements per generated command.
 const COMMAND_BYTES: usize = 256 * 1024;
 
 /// Bytes of an unknown command's name that are shown.
 const NAME_BYTES_MAX: usize = 64;
 
-/// What is done with a command's words.
+/// Receives the words of a generated command.
 type Each<'e> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'e;
 
-/// Every command by what Redis calls it, whatever `rename-command` has it called here.
+/// Every command by its original name, regardless of `rename-command`.
 static NAMES: LazyLock<HashMap<&'static str, &'static Spec>> = LazyLock::new(|| {
     let all = table()
         .iter()
@@ -46,7 +46,7 @@ pub fn display_name(words: &[&[u8]]) -> String {
     name.escape_ascii().to_string()
 }
 
-/// A database of the source as the catalog has it: the highest number stands for all from there on.
+/// A source's database number as the catalog stores it, saturated at `u8::MAX`.
 pub fn database(number: i64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
@@ -65,11 +65,11 @@ pub fn command(words: &[&[u8]], db: u8) -> Result<Vec<u8>, String> {
     command_at(words, db, || version::FIRST)
 }
 
-/// A command as the log has it. `cluster_version` is asked only for commands that the first cannot take.
+/// Encodes a command as a mutation. `cluster_version` is called only if version 1 cannot apply the command.
 ///
 /// # Errors
-/// It is not known here, is none on keys, or is none that another server may send: it has the keys, not the cluster.
-/// Or the cluster version does not have it yet, so that some node could not apply it.
+/// The command is unknown, does not act on keys, or is administrative: a source controls the data, not the cluster. Or
+/// the cluster version does not have it yet, so some node could not apply it.
 pub fn command_at(
     words: &[&[u8]],
     db: u8,
@@ -122,7 +122,7 @@ fn expiry_option<W: AsRef<[u8]>>(words: &[W]) -> Option<usize> {
     (at < words.len()).then_some(at)
 }
 
-/// The same command with times that are none from now on, as servers before Redis 7 still send them.
+/// Rewrites a relative expiry, which servers before Redis 7 still send, as an absolute one. `None` if nothing changes.
 pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let is = |at: usize, name: &str| {
         let word = words.get(at);
@@ -161,10 +161,10 @@ pub fn with_absolute_expiry(words: &[&[u8]], now_ms: u64) -> Option<Vec<Vec<u8>>
     None
 }
 
-/// Gives `each` the commands that add a value's elements to a collection that is there.
+/// Calls `each` with the commands that add a value's elements to an existing collection.
 ///
 /// # Errors
-/// Those of `each`; or it is none that comes in parts.
+/// `each` fails, or values of this type cannot be split into parts.
 pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), String> {
     match value.view() {
         ValueRef::List(list) => emit_chunked(b"RPUSH", key, list.iter().map(|one| [one]), each),

@@ -10,7 +10,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The same argument in a buffer that has `bytes` more before it.
+    /// The span moved forward by `bytes`.
     #[inline]
     pub fn shifted(self, bytes: u32) -> Span {
         Span {
@@ -48,12 +48,12 @@ impl<'a> Args<'a> {
         Args { buffer, spans }
     }
 
-    /// The buffer that they lie in.
+    /// The buffer that the spans refer to.
     pub fn buffer(&self) -> &'a [u8] {
         self.buffer
     }
 
-    /// How many there are, the command's name counted.
+    /// The number of arguments, including the command name.
     #[inline]
     pub fn len(&self) -> usize {
         self.spans.len()
@@ -67,8 +67,8 @@ impl<'a> Args<'a> {
     /// Argument `index`.
     ///
     /// # Panics
-    /// When `index >= len()`: the table's arity was checked before a handler runs, and a handler
-    /// asks for no more than that without looking at `len`.
+    /// If `index >= len()`. Arity is checked before a handler runs, so a handler needs to check `len` only for optional
+    /// arguments.
     #[inline]
     pub fn get(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
@@ -87,7 +87,7 @@ impl<'a> Args<'a> {
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// All from `start` on (`start` may be past the end).
+    /// Iterates over the arguments from `start` on. `start` may be past the end.
     pub fn iter_from(&self, start: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
         let (buffer, spans) = (self.buffer, self.spans);
         spans[start.min(spans.len())..]
@@ -103,8 +103,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Bytes from the first argument's begin to the last one's end, what stands between them
-    /// included. O(1).
+    /// The distance from the start of the first argument to the end of the last, including framing. O(1).
     #[inline]
     pub fn extent(&self) -> usize {
         match self.spans {
@@ -122,7 +121,7 @@ impl<'a> Args<'a> {
     }
 }
 
-/// Arguments with a buffer of their own, for commands that did not arrive on a connection.
+/// Arguments that own their buffer, for commands that did not arrive on a connection.
 #[derive(Default)]
 pub struct OwnedArgs {
     buffer: Vec<u8>,

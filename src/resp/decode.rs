@@ -1,39 +1,38 @@
-//! Bytes to requests.
+//! The incremental request decoder.
 
 use crate::limits::{ARGS_MAX, BULK_BYTES_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 use super::args::Span;
 
-/// Why a connection must be closed, with Redis' text behind `Protocol error: `.
+/// Malformed input, which closes the connection. Holds Redis' message without the `Protocol error: ` prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProtocolError(pub String);
 
-/// What was found at the start of the input.
+/// The result of decoding the start of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A whole request of this many bytes; its arguments are [`Decoder::spans`].
+    /// A complete request of this many bytes. Its arguments are in [`Decoder::spans`].
     Request(usize),
-    /// A whole inline command of this many bytes; its words lie in [`Decoder::inline`] and the
-    /// spans refer to that buffer.
+    /// A complete inline command of this many bytes. The spans refer to the buffer [`Decoder::inline`].
     Inline(usize),
     /// More bytes are needed.
     Incomplete,
 }
 
-/// Splits a byte stream into requests. An incomplete request is kept track of, so that the next
-/// call with the same bytes and more goes on where this one stopped: O(new bytes).
+/// Splits a byte stream into requests. After an incomplete request, the next call resumes where this one stopped, so
+/// decoding is O(new bytes).
 #[derive(Debug, Default)]
 pub struct Decoder {
     spans: Vec<Span>,
-    /// Words of an inline command, quotes undone.
+    /// The unquoted words of an inline command.
     inline: Vec<u8>,
     /// Arguments of the current array still to come.
     missing: usize,
-    /// Where to go on in the current request.
+    /// The offset in the current request at which to resume.
     at: usize,
     /// Whether the array's header was read.
     in_array: bool,
-    /// Length of the argument being read, when its header was.
+    /// The length of the current argument, once its header has been read.
     bulk: Option<usize>,
 }
 
@@ -49,30 +48,30 @@ impl Decoder {
         &self.inline
     }
 
-    /// Whether a request has begun and is not complete.
+    /// Whether a request is partly decoded.
     pub fn has_partial_request(&self) -> bool {
         self.in_array || self.at > 0
     }
 
-    /// Bytes that the current argument still needs behind `have`, when they are known: what a
-    /// caller may reserve as they arrive.
+    /// The bytes that the current argument needs beyond the `have` already received; 0 if its length is unknown. The
+    /// caller can use this to grow its buffer as data arrives.
     pub fn missing_bytes(&self, have: usize) -> usize {
         self.bulk
             .map_or(0, |length| (self.at + length + 2).saturating_sub(have))
     }
 
-    /// How many arguments the request has that is not complete, and how many bytes the one that is being read,
-    /// as far as that was said.
+    /// The declared argument count of the incomplete request, and the declared length of its current argument (0 if
+    /// unknown).
     pub fn declared_sizes(&self) -> (usize, usize) {
         (self.spans.len() + self.missing, self.bulk.unwrap_or(0))
     }
 
-    /// Decodes the request at the start of `input`, which begins with the same bytes as in the
-    /// call before when that one was [`Decoded::Incomplete`].
+    /// Decodes the request at the start of `input`. After [`Decoded::Incomplete`], `input` must start with the same
+    /// bytes as before.
     ///
     /// # Errors
-    /// A [`ProtocolError`] after which the stream has no meaning; the decoder is as new, ready for
-    /// another stream.
+    /// A [`ProtocolError`] makes the rest of the stream unusable. The decoder is reset, and can be reused for another
+    /// stream.
     #[inline]
     pub fn decode(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
         let decoded = self.resume(input);
@@ -108,7 +107,7 @@ impl Decoder {
                 self.bulk = Some(length);
                 return Ok(Decoded::Incomplete);
             }
-            // The two bytes behind are skipped unseen, as Redis does.
+            // As in Redis, the trailing CRLF is skipped without being checked.
             self.spans.push(Span {
                 start: self.at as u32,
                 end: end as u32,
@@ -173,7 +172,7 @@ impl Decoder {
         Ok(Some(length))
     }
 
-    /// A line that does not begin with `*`: words split at blanks, with quotes.
+    /// Decodes a line that does not start with `*` into whitespace-separated, optionally quoted words.
     fn inline_command(&mut self, input: &[u8]) -> Result<Decoded, ProtocolError> {
         let Some(newline) = memchr::memchr(b'\n', &input[self.at..]) else {
             self.at = input.len();
@@ -203,7 +202,7 @@ fn too_long(have: usize, what: &str) -> Result<(), ProtocolError> {
     }
 }
 
-/// The line from `start` to the next `\r\n`, and where the one after begins.
+/// Returns the line from `start` to the next `\r\n`, and the offset of the following line.
 fn line(input: &[u8], start: usize) -> Option<(&[u8], usize)> {
     let end = start + memchr::memchr(b'\r', &input[start..])?;
     (input.len() > end + 1).then(|| (&input[start..end], end + 2))
@@ -213,8 +212,8 @@ fn small_number(text: &[u8]) -> Option<i64> {
     super::number::parse_int(text)
 }
 
-/// Splits an inline command (Redis' `sdssplitargs`): blanks separate, `"` with escapes and `'`
-/// quote. `None` when quotes do not balance.
+/// Splits an inline command at whitespace, like Redis' `sdssplitargs`. Supports double quotes with escapes, and single
+/// quotes. Returns `None` if the quotes are unbalanced.
 fn split_words(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> Option<()> {
     let mut at = 0;
     loop {
@@ -252,7 +251,7 @@ fn split_words(line: &[u8], words: &mut Vec<u8>, spans: &mut Vec<Span>) -> Optio
     }
 }
 
-/// Copies the quoted text at `at` and answers where it ends.
+/// Appends the unquoted text at `at` to `words`, and returns the offset after the closing quote.
 fn unquote(line: &[u8], at: usize, words: &mut Vec<u8>) -> Option<usize> {
     let quote = line[at];
     let mut at = at + 1;

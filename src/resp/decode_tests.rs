@@ -1,7 +1,7 @@
 use super::super::args::Args;
 use super::*;
 
-/// Every request of `input`, fed in pieces cut at `split`, or the error that ended it.
+/// Decodes `input` in two parts, divided at `split`. Returns the requests and any error.
 fn requests(input: &[u8], split: usize) -> (Vec<Vec<Vec<u8>>>, Option<String>) {
     let mut decoder = Decoder::default();
     let (mut start, mut found) = (0, Vec::new());
@@ -55,7 +55,7 @@ fn malformed_input_returns_redis_errors() {
         (&long, "too big inline request"),
     ] {
         assert_eq!(requests(input, input.len()).1.as_deref(), Some(text));
-        // The stream of another connection may follow in the same decoder.
+        // The decoder must be reusable for another connection.
         let mut decoder = Decoder::default();
         assert!(decoder.decode(input).is_err() && !decoder.has_partial_request());
         assert_eq!(decoder.decode(b"PING\r\n"), Ok(Decoded::Inline(6)));

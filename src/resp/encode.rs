@@ -1,9 +1,9 @@
-//! Replies to bytes.
+//! The reply encoder.
 
 use super::number::format_double;
 use super::reply::{Error, Reply};
 
-/// What a connection speaks.
+/// A connection's RESP version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
     #[default]
@@ -83,7 +83,7 @@ pub fn encode_bulk(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// `$<length>\r\n`, the bytes and their line end to follow.
+/// Writes `$<length>\r\n`. The caller appends the bytes and their CRLF.
 pub fn encode_bulk_header(length: usize, out: &mut Vec<u8>) {
     header(b'$', length as i64, out);
 }
@@ -94,7 +94,7 @@ pub fn encode_int(value: i64, out: &mut Vec<u8>) {
     header(b':', value, out);
 }
 
-/// `*<count>\r\n`, its items to follow.
+/// Writes `*<count>\r\n`. The caller appends the items.
 pub fn encode_array_header(count: usize, out: &mut Vec<u8>) {
     header(b'*', count as i64, out);
 }

@@ -2,10 +2,10 @@
 //!
 //! Invariants
 //! - A request's arguments are slices of the buffer it was read into; nothing is copied.
-//! - The decoder never looks at a byte twice: an incomplete request is resumed where it broke off.
-//! - What a client claims (`*1000000`, `$536870912`) reserves no memory; only bytes that came do.
+//! - The decoder never scans a byte twice: it resumes an incomplete request where it stopped.
+//! - Declared lengths (`*1000000`, `$536870912`) reserve no memory; only received bytes do.
 //! - Malformed input is a [`ProtocolError`] with Redis' text, never a panic.
-//! - What a server claims of a reply's length reserves no memory either, and nesting is bounded.
+//! - A reply's declared length reserves no memory either, and nesting is bounded.
 
 mod args;
 mod decode;

@@ -29,8 +29,8 @@ pub fn parse_int(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// A float as Redis' `getDoubleFromObject`: no blanks around it, `inf`/`infinity` with a sign and
-/// in any case, hexadecimal refused, NaN refused, and so is what is too large or too small.
+/// Parses a float like Redis' `getDoubleFromObject`. Accepts signed `inf` and `infinity` in any case. Rejects
+/// surrounding whitespace, hexadecimal, NaN, overflow and underflow.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let value: f64 = text.parse().ok()?;
@@ -52,7 +52,7 @@ pub fn format_double(value: f64) -> String {
     if value == 0.0 {
         return if value.is_sign_negative() { "-0" } else { "0" }.to_string();
     }
-    // Whole numbers are printed as such in half the range of 64 bits.
+    // Integral values within half the range of `i64` are printed as integers.
     if value.fract() == 0.0 && value.abs() <= (i64::MAX / 2) as f64 {
         return itoa::Buffer::new().format(value as i64).to_string();
     }

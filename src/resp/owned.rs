@@ -1,29 +1,28 @@
 //! A parsed reply that owns its data: what in-process calls and the RESP client return.
 
-/// A command's reply, owning all of it. Shapes are those of RESP3: what is a map or a set there is
-/// one here.
+/// An owned reply. It has RESP3's types, including maps and sets.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// There is nothing: no such key, or `EXEC` found a watched key changed.
+    /// A null reply, for example for a missing key or an aborted `EXEC`.
     Nil,
     /// A status: `OK`, `QUEUED`, `PONG`.
     Status(String),
     Bool(bool),
     Int(i64),
     Double(f64),
-    /// A value, or text for people.
+    /// A bulk or verbatim string.
     Bytes(Vec<u8>),
     Array(Vec<Reply>),
     Set(Vec<Reply>),
     /// Keys with their values, in the order of the reply.
     Map(Vec<(Reply, Reply)>),
-    /// An error among other replies: of one command of a transaction. By itself, an error is an
-    /// [`Error`](crate::Error).
+    /// An error nested in another reply, such as that of one command in a transaction. A top-level error is returned as
+    /// an [`Error`](crate::Error).
     Error(String),
 }
 
 impl Reply {
-    /// Whether it is the status `OK`.
+    /// Whether the reply is the status `OK`.
     pub fn is_ok(&self) -> bool {
         matches!(self, Reply::Status(text) if text == "OK")
     }
@@ -32,7 +31,7 @@ impl Reply {
         *self == Reply::Nil
     }
 
-    /// The bytes of a value or of a status.
+    /// The bytes of a string or status.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Reply::Bytes(bytes) => Some(bytes),
@@ -41,12 +40,12 @@ impl Reply {
         }
     }
 
-    /// As [`Reply::as_bytes`], where that is UTF-8.
+    /// Like [`Reply::as_bytes`], if the bytes are valid UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         std::str::from_utf8(self.as_bytes()?).ok()
     }
 
-    /// A number: as such, as a truth value (1 or 0), or as the decimal digits of a value.
+    /// The value of an integer, a boolean (1 or 0), or a string that holds a decimal integer.
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Reply::Int(value) => Some(*value),
@@ -56,7 +55,7 @@ impl Reply {
         }
     }
 
-    /// The elements of an array or a set; none of anything else.
+    /// The elements of an array or set; empty for other types.
     pub fn items(&self) -> &[Reply] {
         match self {
             Reply::Array(items) | Reply::Set(items) => items,

@@ -1,4 +1,4 @@
-//! The reply parser: a tokenizer, and on top of it a reply's length and its owned form.
+//! The reply parser: a tokenizer, and functions that measure a reply or parse it into its owned form.
 
 use super::number::{parse_double, parse_int};
 use super::owned::Reply;
@@ -103,7 +103,7 @@ fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
         Token::Double(text) => Reply::Double(parse_double(text)?),
         Token::Bool(value) => Reply::Bool(value),
         Token::Null | Token::NullBulk | Token::NullArray => Reply::Nil,
-        // A script's big number, as RESP2 sends it.
+        // A script's big number becomes a string, as in RESP2.
         Token::Bulk(bytes) | Token::BigNumber(bytes) => Reply::Bytes(bytes.to_vec()),
         Token::Verbatim(text) => Reply::Bytes(text.get(4..)?.to_vec()),
         Token::Array(count) | Token::Push(count) => {

@@ -1,4 +1,4 @@
-//! What a command answers.
+//! The reply type of command handlers.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ pub enum Reply<'a> {
     Int(i64),
     /// A bulk string.
     Bulk(Cow<'a, [u8]>),
-    /// A bulk string that a connection can send by reference. [`Reply::into_owned`] makes a plain one of it.
+    /// A bulk string that a connection can send without copying. [`Reply::into_owned`] converts it to `Bulk`.
     Shared(&'a Bytes),
     /// A bulk string that is the decimal form of a number.
     BulkInt(i64),
@@ -34,16 +34,16 @@ pub enum Reply<'a> {
     Set(Vec<Reply<'a>>),
     /// RESP3 map; a flat array in RESP2. Keys and values alternate: an even count.
     Map(Vec<Reply<'a>>),
-    /// Text for people (`INFO`, `CLIENT LIST`): RESP3 verbatim string `txt:`, bulk in RESP2.
+    /// Human-readable text (`INFO`, `CLIENT LIST`): a RESP3 verbatim string `txt:`, or a bulk string in RESP2.
     Verbatim(String),
     /// An out-of-band message: RESP3 push, an array in RESP2.
     Push(Vec<Reply<'a>>),
     Error(Error),
-    /// A reply that was encoded before.
+    /// An already encoded reply.
     Raw(Cow<'a, [u8]>),
 }
 
-/// A command's own error: the code word and its text, without the leading `-`.
+/// A command's error reply: the error code and message, without the leading `-`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error(pub Cow<'static, str>);
 
@@ -62,12 +62,12 @@ impl Error {
     pub const OUT_OF_RANGE: Error = Error(Cow::Borrowed("ERR index out of range"));
     pub const OVERFLOW: Error = Error(Cow::Borrowed("ERR increment or decrement would overflow"));
 
-    /// An error with a fixed text, code word included.
+    /// An error with a static message, which includes the error code.
     pub const fn fixed(text: &'static str) -> Error {
         Error(Cow::Borrowed(text))
     }
 
-    /// An error with a text made for the occasion, code word included.
+    /// An error with a dynamic message, which includes the error code.
     pub fn new(text: impl Into<String>) -> Error {
         Error(Cow::Owned(text.into()))
     }
@@ -81,11 +81,11 @@ impl Error {
     }
 }
 
-/// Bytes from which a reply is long: to write fewer takes some 10 us.
+/// The size from which a reply counts as long. Writing a shorter one takes at most about 10 us.
 const LONG_BYTES: usize = 64 * 1024;
 
 impl<'a> Reply<'a> {
-    /// Whether it takes a while to write this value, which is one, to a connection.
+    /// Whether this is a bulk string that takes significant time to write.
     #[inline]
     pub fn is_long(&self) -> bool {
         match self {
@@ -95,18 +95,18 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A bulk string that borrows.
+    /// A borrowed bulk string.
     #[inline]
     pub fn bulk(bytes: &'a [u8]) -> Reply<'a> {
         Reply::Bulk(Cow::Borrowed(bytes))
     }
 
-    /// A bulk string that owns.
+    /// An owned bulk string.
     pub fn bulk_owned(bytes: impl Into<Vec<u8>>) -> Reply<'static> {
         Reply::Bulk(Cow::Owned(bytes.into()))
     }
 
-    /// An array of bulk strings that own.
+    /// An array of owned bulk strings.
     pub fn bulks<I, B>(items: I) -> Reply<'static>
     where
         I: IntoIterator<Item = B>,
@@ -121,13 +121,12 @@ impl<'a> Reply<'a> {
         Reply::Int(yes as i64)
     }
 
-    /// A count.
     #[inline]
     pub fn count(count: usize) -> Reply<'static> {
         Reply::Int(count as i64)
     }
 
-    /// The same reply, borrowing nothing.
+    /// Copies any borrowed data.
     pub fn into_owned(self) -> Reply<'static> {
         let all = |items: Vec<Reply<'a>>| items.into_iter().map(Reply::into_owned).collect();
         match self {

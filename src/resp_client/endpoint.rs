@@ -12,18 +12,17 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::{RespClient, Stream};
 
-/// How long a connection may take to come about.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server, with who asks.
+/// A server's address, with the credentials for it.
 #[derive(Clone, Default)]
 pub struct Endpoint {
-    /// A name or an address; the path of a Unix socket where it begins with `/`.
+    /// A host name or IP address, or the path of a Unix socket if it starts with `/`.
     pub host: String,
     pub port: u16,
     pub user: Option<String>,
     pub password: Option<String>,
-    /// How it is spoken to where it encrypts.
+    /// The TLS configuration; `None` for plain text.
     pub tls: Option<Arc<ClientConfig>>,
 }
 
@@ -47,7 +46,7 @@ impl Endpoint {
     /// `host:port`, `[::1]:port`, or the path of a Unix socket.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The address is invalid.
     pub fn parse(text: &str) -> Result<Endpoint, String> {
         let endpoint = |host: &str, port| Endpoint {
             host: host.trim_matches(['[', ']']).to_string(),
@@ -71,10 +70,10 @@ impl Endpoint {
         }
     }
 
-    /// Connects, and says who asks. The server may be silent for `timeout`.
+    /// Connects and authenticates. `timeout` applies to each read and write.
     ///
     /// # Errors
-    /// What is in the way, with the place.
+    /// A message with the server's address and the cause.
     pub fn connect(&self, timeout: Duration) -> Result<RespClient, String> {
         let failed = |error: io::Error| format!("{self}: {error}");
         let mut client = self.open(timeout).map_err(failed)?;
@@ -86,17 +85,17 @@ impl Endpoint {
     /// Connects without authenticating.
     ///
     /// # Errors
-    /// The connection's.
+    /// The host cannot be resolved or reached.
     pub fn open(&self, timeout: Duration) -> io::Result<RespClient> {
         let client = RespClient::new(self.stream()?);
         client.set_timeout(Some(timeout))?;
         Ok(client)
     }
 
-    /// Sends `AUTH`, if there is a password. The inner error is the server's refusal.
+    /// Sends `AUTH` if there is a password. The inner error is the server's error reply.
     ///
     /// # Errors
-    /// The connection's.
+    /// The connection fails.
     pub fn authenticate(&self, client: &mut RespClient) -> io::Result<Result<(), String>> {
         let reply = match (&self.user, &self.password) {
             (_, None) => return Ok(Ok(())),

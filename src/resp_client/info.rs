@@ -2,7 +2,7 @@
 
 use super::Reply;
 
-/// The text of a reply to `INFO`. If that was refused, it has no fields.
+/// The text of an `INFO` reply. An error reply has no fields.
 pub struct Info(pub String);
 
 impl Info {
@@ -27,7 +27,7 @@ impl Info {
         number.map_err(|_| format!("INFO replication has no {name}"))
     }
 
-    /// Whether the server is a Redis Cluster node, if it says so.
+    /// Whether the server is a Redis Cluster node; `None` if the field is missing.
     pub fn is_cluster(&self) -> Option<bool> {
         Some(self.field("cluster_enabled")? == "1")
     }

@@ -31,7 +31,7 @@ pub use crate::resp::owned::Reply;
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 64 * 1024;
 
-/// Bytes of a line, and of an answer: that of the largest value, and what stands around it.
+/// Maximum sizes of a line and of a reply. A reply must fit the largest value with its framing.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
 
@@ -41,10 +41,10 @@ enum Stream {
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
-/// A connection to it.
+/// A blocking connection to a RESP server.
 pub struct RespClient {
     stream: Stream,
-    /// What came and was not taken.
+    /// The receive buffer. Bytes before `consumed` have been processed.
     input: Vec<u8>,
     consumed: usize,
 }
@@ -58,10 +58,10 @@ impl RespClient {
         }
     }
 
-    /// How long the server may be silent, or not read, before it is given up. `None`: for ever.
+    /// Sets the read and write timeouts. `None` disables them.
     ///
     /// # Errors
-    /// The socket's.
+    /// The socket options cannot be set.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match &self.stream {
             Stream::Plain(stream) => set_timeout(stream, timeout),
@@ -73,10 +73,10 @@ impl RespClient {
         }
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
-    /// The connection's.
+    /// The write fails or times out.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.stream {
             Stream::Plain(stream) => stream.write_all(bytes),
@@ -85,10 +85,10 @@ impl RespClient {
         }
     }
 
-    /// Sends a request and waits for the answer.
+    /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// The connection's. An error that the server answers is an [`Reply`].
+    /// Only I/O and protocol errors. An error reply is returned as a [`Reply`].
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
         let mut request = Vec::new();
         encode_command(args, &mut request);
@@ -96,10 +96,10 @@ impl RespClient {
         self.reply()
     }
 
-    /// The next answer.
+    /// Reads the next reply.
     ///
     /// # Errors
-    /// The connection's, its end included.
+    /// The read fails or times out, the server closes the connection, or the reply is invalid.
     pub fn reply(&mut self) -> io::Result<Reply> {
         let length = self.await_reply()?;
         let bytes = &self.input[self.consumed..self.consumed + length];
@@ -108,7 +108,7 @@ impl RespClient {
         Ok(reply)
     }
 
-    /// Takes the next answer, of which only an error is of interest.
+    /// Discards the next reply. Returns its message if it is an error.
     ///
     /// # Errors
     /// As [`RespClient::reply`].
@@ -133,7 +133,7 @@ impl RespClient {
         }
     }
 
-    /// The next line, without its end.
+    /// Reads the next line, without its terminator.
     ///
     /// # Errors
     /// As [`RespClient::reply`].
@@ -149,7 +149,7 @@ impl RespClient {
         }
     }
 
-    /// Waits for more of what is no longer than this.
+    /// Reads more input, or fails if more than `bytes_max` bytes are already pending.
     #[inline]
     fn fill_to(&mut self, bytes_max: usize) -> io::Result<()> {
         if self.pending().len() > bytes_max {
@@ -159,24 +159,24 @@ impl RespClient {
         self.fill()
     }
 
-    /// What came and was not taken.
+    /// The received bytes that are not consumed yet.
     pub fn pending(&self) -> &[u8] {
         &self.input[self.consumed..]
     }
 
-    /// So many of these bytes are done with.
+    /// Marks `count` pending bytes as consumed.
     pub fn consume(&mut self, count: usize) {
         self.consumed += count;
     }
 
-    /// Bytes that were read and are to be read again.
+    /// Prepends `bytes` to the pending input.
     pub fn put_back(&mut self, bytes: &[u8]) {
         self.input.drain(..self.consumed);
         self.consumed = 0;
         self.input.splice(0..0, bytes.iter().copied());
     }
 
-    /// Waits for more.
+    /// Blocks until more input arrives.
     ///
     /// # Errors
     /// As [`RespClient::reply`].
@@ -186,7 +186,7 @@ impl RespClient {
             self.consumed = 0;
         }
         let before = self.input.len();
-        // As much as came: a long answer is not looked at anew for each of its packets.
+        // Double the read size, so that a long reply is not rescanned for every packet.
         self.input.resize(before + READ_BYTES.max(before), 0);
         let read = self.stream.read(&mut self.input[before..]);
         self.input.truncate(before + *read.as_ref().unwrap_or(&0));
@@ -215,7 +215,7 @@ impl Read for Stream {
             };
             match read {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // As the system says it of a socket with a timeout.
+                // The kernel reports a socket timeout as `EAGAIN`.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "read timed out"));
                 }
@@ -238,13 +238,13 @@ impl Read for RespClient {
     }
 }
 
-/// Asks a server for all that it holds: an RDB file comes next. What comes behind that is [`Trailer`].
+/// Requests a full sync. The RDB file is then the next input, followed by the returned [`Trailer`].
 ///
 /// # Errors
-/// Why it does not send that, in one line.
+/// The server's error reply, or the I/O error.
 pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
     let failed = |error: io::Error| error.to_string();
-    // Where a server does not know one of them, it does without.
+    // Error replies are ignored: both options are optional.
     client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
     client
         .call(&["REPLCONF", "rdb-only", "1"])
@@ -253,24 +253,24 @@ pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
     await_file(client)
 }
 
-/// What follows a file that a server sends.
+/// The data that follows an RDB file in a full sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trailer {
-    /// The stream, at once: the file's length was known.
+    /// The file's length was given, so the replication stream follows directly.
     Stream,
-    /// These bytes, which say that the file was whole.
+    /// This EOF marker, which shows that the file is complete.
     EofMarker(Vec<u8>),
 }
 
-/// Waits for the head of a file: `$` with its length, or with what stands behind it.
+/// Waits for the header of an RDB transfer: `$<length>` or `$EOF:<marker>`.
 ///
 /// # Errors
-/// The server's, or the connection's.
+/// The server's error reply, or the I/O error.
 pub fn await_file(client: &mut RespClient) -> Result<Trailer, String> {
     loop {
         let line = client.line().map_err(|error| error.to_string())?;
         return match &line[..] {
-            // Signs of life, while it writes the file.
+            // The server sends empty lines as keepalives while it writes the file.
             [] => continue,
             [b'$', b'E', b'O', b'F', b':', marker @ ..] => Ok(Trailer::EofMarker(marker.to_vec())),
             [b'$', ..] => Ok(Trailer::Stream),

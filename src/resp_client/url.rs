@@ -9,7 +9,7 @@ const DEFAULT_PORT: u16 = 6379;
 /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`.
 #[derive(Debug)]
 pub struct Url {
-    /// Without TLS: the caller knows the certificates.
+    /// Its `tls` is unset: the caller supplies the certificates.
     pub endpoint: Endpoint,
     pub wants_tls: bool,
     pub db: Option<u64>,
@@ -19,7 +19,7 @@ impl Url {
     /// `None` if the text has none of the schemes.
     ///
     /// # Errors
-    /// What is wrong with the URL. The message does not quote it: it may hold a password.
+    /// The URL is invalid. The message does not quote it, because it may hold a password.
     pub fn parse(text: &str) -> Result<Option<Url>, String> {
         let (wants_tls, rest) = match text.split_once("://") {
             Some(("redis" | "valkey", rest)) => (false, rest),

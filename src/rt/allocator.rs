@@ -1,4 +1,4 @@
-//! An allocator that counts what it has handed out, and gives back what it only keeps.
+//! An allocator wrapper that counts allocated bytes, and the release of unused memory to the OS.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -8,25 +8,26 @@ use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 use super::discard::discard;
 use super::memory::good_size;
 
-/// A thread tells the others of so many bytes at a time.
+/// A thread flushes its local count to the global one once it reaches this size.
 const FLUSH_BYTES: isize = 32 * 1024;
 
-/// Bytes of all threads, but for what each has not told yet.
+/// The bytes allocated by all threads, except for their unflushed counts.
 static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 
 thread_local! {
     static UNFLUSHED: Cell<isize> = const { Cell::new(0) };
 }
 
-/// Bytes that [`Counted`] has handed out and not got back, within 32 KiB a thread; `None` where the
-/// process has another allocator. O(1).
+/// The bytes currently allocated through [`Counted`], accurate to 32 KiB per thread. `None` if the process uses another
+/// allocator. O(1).
 #[inline]
 pub fn allocated_bytes() -> Option<u64> {
     let bytes = ALLOCATED.load(Relaxed);
     (bytes > 0).then_some(bytes as u64)
 }
 
-/// Runs `allocate`, whose memory is never freed, and leaves that out of [`allocated_bytes`]. Before other threads start.
+/// Runs `allocate` and excludes its memory, which must never be freed, from [`allocated_bytes`]. Call it before other
+/// threads start.
 pub fn uncounted(allocate: impl FnOnce()) {
     let before = (ALLOCATED.load(Relaxed), UNFLUSHED.get());
     allocate();
@@ -34,7 +35,7 @@ pub fn uncounted(allocate: impl FnOnce()) {
     UNFLUSHED.set(before.1);
 }
 
-/// An allocator and a count of its bytes, as [`good_size`] has them. To be a program's global one:
+/// Wraps an allocator and counts its bytes, rounded up by [`good_size`]. Install it as the global allocator:
 ///
 /// ```ignore
 /// #[global_allocator]
@@ -44,7 +45,7 @@ pub struct Counted<A>(pub A);
 
 #[inline]
 fn count(bytes: isize) {
-    // A thread that is ending has no such cell any more.
+    // The thread-local may already be destroyed during thread exit.
     let _ = UNFLUSHED.try_with(|unflushed| {
         let sum = unflushed.get() + bytes;
         if sum.unsigned_abs() < FLUSH_BYTES as usize {
@@ -56,63 +57,62 @@ fn count(bytes: isize) {
 }
 
 // Not inlined: link-time optimization would copy the counting into every allocation and destructor.
-// SAFETY: every call goes to the allocator within, unchanged; counting allocates nothing and does
-// not panic.
+// SAFETY: every call is forwarded unchanged to the inner allocator. Counting neither allocates nor panics.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counted<A> {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(good_size(layout.size()) as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc(layout) }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(good_size(layout.size()) as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.alloc_zeroed(layout) }
     }
 
     #[inline(never)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(good_size(layout.size()) as isize));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.dealloc(block, layout) }
     }
 
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         count(good_size(bytes) as isize - good_size(layout.size()) as isize);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { self.0.realloc(block, layout, bytes) }
     }
 }
 
-/// What the server's process does about its memory. A program that embeds the library decides for itself.
+/// Allocator-specific operations that the server binary installs. An embedding application manages its memory itself.
 pub struct AllocatorHooks {
-    /// Has the allocator collect what the calling thread does not use; and, where `true`, give all that nobody
-    /// uses back to the system, which takes long where that is much.
+    /// Collects the calling thread's unused memory. With `true`, also returns all free memory to the OS, which can be
+    /// slow.
     pub collect: fn(bool),
-    /// Whether the page of memory that an allocation of the calling thread lies in has much room left.
+    /// Whether an allocation of the calling thread is in an underused page.
     pub is_sparse: fn(*const u8) -> bool,
 }
 
 static HOOKS: OnceLock<AllocatorHooks> = OnceLock::new();
 
-/// Above so many bytes in use, huge pages are worth what they waste.
+/// The memory usage above which huge pages are worth their overhead.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
 /// Less than this is not worth a collection.
 const COLLECTED_BYTES_MIN: u64 = 1 << 20;
 
 thread_local! {
-    /// The most that was in use since this thread's last collection.
+    /// Peak memory usage since this thread's last collection.
     static HIGH_WATER: Cell<u64> = const { Cell::new(0) };
 }
 
 impl AllocatorHooks {
-    /// To be called once, at the start of the process. Small datasets would mostly waste huge pages: they are
-    /// off until there is much.
+    /// Call once, at process start. Also disables huge pages until memory usage is high, because small datasets would
+    /// mostly waste them.
     pub fn install(self) {
         if HOOKS.set(self).is_ok() {
             forbid_huge_pages(true);
@@ -120,14 +120,14 @@ impl AllocatorHooks {
     }
 }
 
-/// Whether [`AllocatorHooks::install`] was called, as the server does.
+/// Whether [`AllocatorHooks::install`] was called, as it is in the server binary.
 pub(super) fn has_hooks() -> bool {
     HOOKS.get().is_some()
 }
 
-/// Gives memory back where a quarter of it went free, and lets the kernel use huge pages where there is much.
-/// For every core, about ten times a second. O(1), or O(pages of the thread) after much went free; the system
-/// gets its part from another thread.
+/// Releases memory once usage has fallen by a quarter, and enables huge pages once usage is high. Each core calls it
+/// about ten times a second. O(1), or O(the thread's pages) when it collects. A background thread returns the memory to
+/// the OS.
 pub fn maintain() {
     let Some(hooks) = HOOKS.get() else { return };
     let (now, high) = (allocated_bytes().unwrap_or(0), HIGH_WATER.get());
@@ -144,21 +144,21 @@ pub fn maintain() {
     }
 }
 
-/// Gives back to the system what the calling thread keeps and does not use. For a core that has become idle.
+/// Returns the calling thread's unused memory to the OS. Called when a core becomes idle.
 pub fn release() {
     if let Some(hooks) = HOOKS.get() {
         (hooks.collect)(true);
     }
 }
 
-/// Whether an allocation would be better elsewhere: its page is nearly free, and cannot be given back for its
-/// sake. O(1), with a cache miss or two.
+/// Whether an allocation should be moved, because it keeps an underused page from being released. O(1), with a cache
+/// miss or two.
 #[inline]
 pub fn is_sparse(at: *const u8) -> bool {
     HOOKS.get().is_some_and(|hooks| (hooks.is_sparse)(at))
 }
 
-/// Gives memory back to the system where it is dropped.
+/// Returns free memory to the OS when dropped.
 struct Purge(fn(bool));
 
 impl Drop for Purge {
@@ -168,7 +168,7 @@ impl Drop for Purge {
 }
 
 fn forbid_huge_pages(forbidden: bool) {
-    // SAFETY: it takes numbers, and what it changes is a hint. Old kernels refuse it.
+    // SAFETY: the call takes no pointers and only sets a hint. Old kernels reject it.
     unsafe {
         libc::prctl(
             libc::PR_SET_THP_DISABLE,
@@ -191,7 +191,7 @@ mod tests {
         let allocator = Counted(System);
         let layout = Layout::from_size_align(1 << 30, 8).unwrap();
         let before = allocated_bytes().unwrap_or(0);
-        // SAFETY: each block is given back once, with its layout.
+        // SAFETY: each block is freed once, with its layout.
         unsafe {
             let block = allocator.alloc(layout);
             assert!(!block.is_null());

@@ -9,8 +9,8 @@ use super::park::{Doorbell, Parker};
 use super::ring::Ring;
 use super::rlimits;
 
-/// How long io_uring is retried without lockable memory: the kernel releases what a process that
-/// just ended had locked only after a while.
+/// How long io_uring setup is retried for lack of lockable memory. The kernel releases an exited process' locked memory
+/// only after a delay.
 const MEMLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The lowest limit of locked memory with which glommio starts.
@@ -25,7 +25,7 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// Its value of the setting `io-backend`.
+    /// The backend's name in the `io-backend` setting.
     pub fn name(self) -> &'static str {
         match self {
             Backend::Uring => "uring",
@@ -33,7 +33,7 @@ impl Backend {
         }
     }
 
-    /// The kernel's name for it.
+    /// The name of the kernel API.
     pub fn api(self) -> &'static str {
         match self {
             Backend::Uring => "io_uring",
@@ -118,7 +118,7 @@ pub fn choose<T>(
 ) -> Result<T, String> {
     let first = match wanted {
         Some(backend) => start(backend),
-        // Only an explicit choice risks the process.
+        // If the seccomp probe fails, trying io_uring could kill the process. Only an explicit choice takes that risk.
         None => is_uring_fatal()
             .map_err(|error| io::Error::other(format!("cannot probe the seccomp filter: {error}")))
             .map_err(|error| Unavailable(Backend::Uring, error))
@@ -136,7 +136,7 @@ pub fn choose<T>(
     started.map_err(|reason| reason.to_string())
 }
 
-/// Retries for a while where there is no memory to lock.
+/// Retries `make` on `ENOMEM`, for up to [`MEMLOCK_TIMEOUT`].
 fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let started = Instant::now();
     loop {
@@ -152,7 +152,7 @@ fn retry_on_enomem<T>(make: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// Finds the refusals that trying io_uring would wait for, or not survive.
+/// Detects the cases in which trying io_uring would kill the process, or retry in vain.
 fn check_uring() -> io::Result<()> {
     if is_uring_fatal().unwrap_or(false) {
         return Err(io::Error::from_raw_os_error(libc::EPERM));
@@ -163,17 +163,17 @@ fn check_uring() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a seccomp filter kills whoever calls io_uring, as systemd's `SystemCallFilter` does by
-/// default. A child process tries it, once, and only under a filter.
+/// Whether a seccomp filter kills a process that calls io_uring, as systemd's `SystemCallFilter` does by default.
+/// Probed once in a child process, and only if a filter is active.
 ///
 /// # Errors
-/// When there can be no child.
+/// The child process cannot be created.
 fn is_uring_fatal() -> io::Result<bool> {
     static IS_FATAL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
     // SAFETY: the child makes only system calls, which are async-signal-safe, with invalid arguments
     // that have no effect. The parent passes a pointer to a local.
     let probe = || unsafe {
-        // No signal at its exit: an application's handling of SIGCHLD cannot take its status.
+        // The child sends no exit signal, so an application's SIGCHLD handler cannot reap it.
         let child = libc::syscall(libc::SYS_clone, 0usize, 0usize, 0usize, 0usize, 0usize);
         if child < 0 {
             return Err(io::Error::last_os_error());
@@ -196,7 +196,7 @@ fn is_uring_fatal() -> io::Result<bool> {
         {}
         Ok(libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGSYS)
     };
-    // SAFETY: it takes no memory.
+    // SAFETY: the call takes no pointers.
     let is_filtered = unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0;
     match IS_FATAL.get() {
         _ if !is_filtered => Ok(false),

@@ -1,11 +1,11 @@
-//! Durable writes for which a core stands still.
+//! Inline syncs: durable writes that block the core.
 //!
-//! A direct write and its flush cost half the CPU where the thread waits for them itself, and their
-//! end is noticed at once: no worker of the kernel has to be woken, and to find a free CPU. But
-//! nothing else runs on that core meanwhile. So it is for a main task that says, turn by turn, that
-//! all it has waits for the disk anyway ([`allow`]), and for a disk that is quick.
+//! A synchronous direct write and its flush cost half the CPU time, and completion is seen at once, because no kernel
+//! worker must be woken and scheduled. But nothing else runs on the core meanwhile. So inline syncs are used only on a
+//! fast disk, and only in iterations in which the main task reports that all its work waits for the disk anyway
+//! ([`allow`]).
 //!
-//! A write waits here until the main task has submitted what else the turn brought
+//! A write is queued here until the main task has submitted the iteration's other I/O
 //! ([`Ring::run_inline_writes`](super::Ring::run_inline_writes)).
 
 use std::cell::{Cell, RefCell};
@@ -31,29 +31,28 @@ struct QueuedWrite {
 
 thread_local! {
     static ALLOWED: Cell<bool> = const { Cell::new(false) };
-    /// What durable writes of this core usually take.
+    /// The moving average of this core's durable write latency.
     static TYPICAL_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static WAITING: RefCell<VecDeque<QueuedWrite>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// The main task's word, until the next one: whether this core may stand still.
+/// Sets whether this core may sync inline, until the next call.
 pub fn allow(is_allowed: bool) {
     ALLOWED.set(is_allowed);
 }
 
-/// Whether a durable write is to be made by [`write()`].
+/// Whether durable writes should use [`write()`].
 pub fn is_allowed() -> bool {
     ALLOWED.get() && TYPICAL_LATENCY.get() <= Duration::from_micros(INLINE_SYNC_US_MAX)
 }
 
-/// Takes note of what a durable write took, however it was made.
+/// Records the latency of a durable write, inline or not.
 pub fn record_latency(latency: Duration) {
     TYPICAL_LATENCY.set(moving_average(TYPICAL_LATENCY.get(), latency));
 }
 
-/// Writes `buffer` at `offset` of `fd`, opened with `O_DIRECT`, and makes it durable, while this core
-/// stands still; length and offset are multiples of [`BLOCK_BYTES`](file::BLOCK_BYTES). Gives the
-/// buffer back with the count of bytes written.
+/// Durably writes `buffer` at `offset` of `fd`, blocking this core. `fd` must be opened with `O_DIRECT`, and length and
+/// offset must be multiples of [`BLOCK_BYTES`](file::BLOCK_BYTES). Returns the number of bytes written, and the buffer.
 pub async fn write(fd: RawFd, buffer: AlignedBuffer, offset: u64) -> WriteResult {
     let (done, written) = oneshot::channel();
     let waiting = QueuedWrite {
@@ -72,16 +71,16 @@ pub(super) fn has_waiting() -> bool {
     WAITING.with_borrow(|queue| !queue.is_empty())
 }
 
-/// Makes the writes that wait.
+/// Performs the queued writes.
 pub(super) fn run() {
     while let Some(next) = WAITING.with_borrow_mut(VecDeque::pop_front) {
         let written = file::write_blocking(next.fd, &next.buffer, next.offset, libc::RWF_DSYNC);
-        // Whoever asked may be gone.
+        // The requesting future may have been dropped.
         let _ = next.done.send((written, next.buffer));
     }
 }
 
-/// There are no more turns: makes what waits for one, and the core stands still no more.
+/// Called when the event loop exits: disables inline syncs and performs the queued writes.
 pub fn shutdown() {
     allow(false);
     run();
@@ -91,7 +90,7 @@ pub fn shutdown() {
 mod tests {
     use super::*;
 
-    /// One slow write does not take the quick way from the next ones for long; a slow disk does.
+    /// One slow write disables inline syncs only briefly; a slow disk keeps them disabled.
     #[test]
     fn inline_sync_is_allowed_only_on_a_fast_disk() {
         let fast = Duration::from_micros(100);

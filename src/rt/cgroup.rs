@@ -1,6 +1,6 @@
 //! The memory limit and the CPU quota of this process' control group, in version 1 or 2.
 //!
-//! A limit of any ancestor applies too, so the lowest on the way to the hierarchy's root counts.
+//! Ancestors' limits also apply, so the effective limit is the lowest on the path to the root.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -100,7 +100,7 @@ fn unescape(path: &str) -> PathBuf {
     path.replace("\\012", "\n").replace("\\134", "\\").into()
 }
 
-/// Empty if it is missing.
+/// Reads a file; empty if it is missing.
 fn read(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }

@@ -1,12 +1,11 @@
-//! A core's own clock: it stands still while the core does.
+//! A per-core clock that pauses while the core is stalled.
 //!
-//! After a long command, or where its machine gave it no time, a core finds all of its timers due at once,
-//! before it has looked at what came meanwhile. Whoever judges others by their silence would judge
-//! wrongly then. By this clock they were not silent for long: what a core spends without serving a
-//! timer that is due does not pass, but for [`CORE_STALL_MS`](crate::limits::CORE_STALL_MS).
+//! After a long command, or after being descheduled, a core finds all its timers due before it has read the messages
+//! that arrived meanwhile. Failure detectors would then wrongly time out their peers. This clock prevents that: it
+//! excludes the time for which a timer was overdue beyond [`CORE_STALL_MS`](crate::limits::CORE_STALL_MS).
 //!
-//! It never runs faster than time: what this node promises by it is kept for long enough. What others
-//! have promised is not to be measured by it.
+//! The clock never runs faster than real time, so it is safe for leases that this node grants. Do not use it for leases
+//! that other nodes have granted.
 
 use std::cmp::Ordering;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -14,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use super::timer;
 
-/// A moment as the core of this thread knows it. Moments of different cores cannot be compared.
+/// An instant on the current core's clock. Instants of different cores cannot be compared.
 #[derive(Debug, Clone, Copy)]
 pub struct CoreInstant {
-    /// When it was for everybody.
+    /// The same instant on the system's monotonic clock.
     pub real: Instant,
     local: Instant,
 }
@@ -29,7 +28,7 @@ impl CoreInstant {
         CoreInstant { real, local }
     }
 
-    /// How long ago it was.
+    /// The time elapsed on the core's clock.
     pub fn elapsed(&self) -> Duration {
         CoreInstant::now() - *self
     }
@@ -126,7 +125,7 @@ mod tests {
             );
             assert!(started.real.elapsed() >= ms(500));
 
-            // A timer that is late and given up: the time does not come back.
+            // Cancelling an overdue timer must not make the clock jump forward.
             let mut cancelled = Box::pin(sleep(ms(100)));
             assert!(futures::poll!(&mut cancelled).is_pending());
             std::thread::sleep(ms(500));

@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Words of a CPU mask. libc's own holds 1024 CPUs, and a kernel with more refuses it.
+/// Words in a CPU mask. libc's `cpu_set_t` holds only 1024 CPUs, which a kernel with more rejects.
 const MASK_WORDS: usize = 8192 / WORD_BITS;
 const WORD_BITS: usize = libc::c_ulong::BITS as usize;
 

@@ -1,8 +1,7 @@
-//! Tasks that another thread wakes.
+//! Wakes tasks from other threads.
 //!
-//! glommio keeps such a wake for its reactor, which a core that sleeps in its own ring never visits.
-//! So the other thread only leaves a number and rings the core's doorbell; the core's main task wakes
-//! the task.
+//! glommio delivers cross-thread wakes through its reactor, which never runs on a core that sleeps in our ring. So the
+//! other thread only queues a task id and rings the core's doorbell, and the core's main task wakes the task.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,7 +22,7 @@ thread_local! {
     static TASKS: RefCell<Tasks> = RefCell::default();
 }
 
-/// What another thread holds.
+/// The waker that another thread holds.
 struct RemoteWaker {
     number: u64,
     doorbell: Doorbell,
@@ -39,16 +38,15 @@ impl Wake for RemoteWaker {
     }
 }
 
-/// A task's place among those of its core that other threads wake. Belongs to the task.
+/// A task's registration for cross-thread wakes. The task owns it.
 #[derive(Default)]
 pub struct WakeRegistration(Option<(u64, Waker)>);
 
 impl WakeRegistration {
-    /// What to give another thread that is to wake the task which is polled with `context`. Always
-    /// the same one.
+    /// Returns a waker with which another thread can wake the task of `context`. Every call returns the same waker.
     pub fn waker(&mut self, context: &Context<'_>) -> Waker {
         let Some(ring) = Ring::current() else {
-            // Without a ring the executor sleeps by itself.
+            // Without a ring, the executor handles cross-thread wakes itself.
             return context.waker().clone();
         };
         let (number, waker) = self.0.get_or_insert_with(|| {
@@ -72,14 +70,14 @@ impl WakeRegistration {
 impl Drop for WakeRegistration {
     fn drop(&mut self) {
         if let Some((number, _)) = self.0.take() {
-            // A thread that ends has dropped them before.
+            // The thread-local may already be destroyed during thread exit.
             let removed = TASKS.try_with(|tasks| tasks.borrow_mut().waiting.remove(&number));
             drop(removed);
         }
     }
 }
 
-/// Wakes the tasks that other threads called since the last time.
+/// Wakes the tasks for which other threads have queued a wake.
 pub(super) fn wake_queued(doorbell: &Doorbell) {
     for number in doorbell.take_task_wakes() {
         let waker = TASKS.with_borrow(|tasks| tasks.waiting.get(&number).cloned());
@@ -89,7 +87,7 @@ pub(super) fn wake_queued(doorbell: &Doorbell) {
     }
 }
 
-/// `future`, which another thread may wake.
+/// Awaits a future that another thread may wake.
 pub async fn cross_thread<F: Future>(future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
     let mut registration = WakeRegistration::default();
@@ -129,7 +127,7 @@ mod tests {
             }
             latency
         });
-        // Not left to the longest sleep of a core.
+        // The wake must not wait for the core's sleep timeout.
         assert!(latency < Duration::from_millis(50), "{latency:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Cancels the tasks that nobody joins.
+//! Cancellation of detached tasks.
 //!
 //! An executor that ends leaks the tasks that are waiting, with all that they own. A task that waits for a stopped
 //! main task would keep the node's directory locked for the life of the process.
@@ -40,7 +40,7 @@ pub(super) fn cancellable(task: Task) -> impl Future<Output = ()> {
 /// Drops every task that [`spawn`](super::spawn) has started on this thread.
 ///
 /// # Panics
-/// If one of them calls it.
+/// If called from one of those tasks.
 pub fn cancel_spawned() {
     // A destructor may spawn.
     while let Some(task) = TASKS.with_borrow_mut(Vec::pop) {

@@ -1,22 +1,21 @@
-//! Frees what is large on a thread of its own, so that no core waits for it.
+//! Lazy freeing: drops large values on a background thread, so that no core blocks.
 //!
-//! To free a collection of ten million members takes a second. Structures that may be so large hand over
-//! their content when they are dropped, whoever drops them: a command that deletes or overwrites a key,
-//! expiry, `FLUSHALL`, a checkpoint that ends.
+//! Freeing a collection of ten million members takes a second. Structures that can grow that large pass their content
+//! to this module in `Drop`, which covers every cause: deletes, overwrites, expiry, `FLUSHALL` and finished
+//! checkpoints.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam::channel::{Sender, bounded};
 
-/// Pieces that wait for the thread. Past that whoever drops one frees it: memory is given back as
-/// fast as it is taken.
+/// The queue length. When the queue is full, the caller frees the value itself, so freeing keeps up with allocation.
 const WAITING_MAX: usize = 1024;
 
-/// How much the thread stands back behind the cores, as of nice(1).
+/// The nice(1) value of background threads.
 const NICENESS: i32 = 10;
 
-/// Pieces that were handed over and are not freed yet.
+/// Values that are queued or being freed.
 static PENDING: AtomicUsize = AtomicUsize::new(0);
 
 static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
@@ -32,12 +31,12 @@ static SENDER: LazyLock<Option<Sender<Box<dyn Send>>>> = LazyLock::new(|| {
     thread.spawn(free).is_ok().then_some(sender)
 });
 
-/// Drops `garbage` on another thread, or here where that has too much to do.
+/// Drops `garbage` on the background thread, or inline if its queue is full.
 #[cold]
 pub fn discard(garbage: impl Send + 'static) {
     if let Some(sender) = &*SENDER {
         PENDING.fetch_add(1, Ordering::Relaxed);
-        // What is refused comes back in the error, and is dropped with it.
+        // A rejected value is returned in the error, and dropped with it.
         if sender.try_send(Box::new(garbage)).is_err() {
             PENDING.fetch_sub(1, Ordering::Release);
         }
@@ -49,10 +48,10 @@ pub fn is_discarding() -> bool {
     !cfg!(feature = "sim") && PENDING.load(Ordering::Acquire) > 0
 }
 
-/// Has this thread leave the CPU of the core that started it, and let the cores go first.
+/// Removes the CPU pinning that this thread inherited from a core, and lowers its priority.
 pub fn lower_priority() {
-    // SAFETY: the set is a plain one of the size given; only this thread's scheduling changes. The
-    // first thread of the process is not pinned.
+    // SAFETY: `set` is plain data of the given size, and only this thread's scheduling changes. The main thread, whose
+    // mask is copied, is not pinned.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         if libc::sched_getaffinity(libc::getpid(), size_of_val(&set), &mut set) == 0 {
@@ -70,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// Tells where it is dropped.
+    /// Reports the thread that drops it.
     struct DropProbe(crossbeam::channel::Sender<std::thread::ThreadId>);
 
     impl Drop for DropProbe {

@@ -1,4 +1,4 @@
-//! Executors: making them, and the tasks on them.
+//! Task executors and task spawning.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -14,24 +14,22 @@ use pin_project_lite::pin_project;
 use super::backend::Backend;
 use super::local;
 
-/// glommio's registered buffers; ours are elsewhere, so the least that works.
+/// The size of glommio's registered buffers. They are unused, so this is the minimum.
 const IO_MEMORY_BYTES: usize = 64 * 1024;
 
-/// Entries of glommio's three rings, which count as locked memory: with our own ring beside them, 8
-/// cores start with 8 MiB.
+/// The depth of glommio's three rings, which count as locked memory. Including our ring, 8 cores fit in 8 MiB.
 const RING_DEPTH: usize = 128;
 
-/// glommio's preemption is not used: where its timer fires between being set and the first look at
-/// it, glommio takes the queue of ready tasks for empty and goes to sleep on it. (Seen in one
-/// run of five on a crowded machine with 1 ms, never with 100 ms and more.) A core's main task always
-/// yields or sleeps by itself, so glommio never goes to sleep beside it.
+/// Effectively disables glommio's preemption. If its timer fires between being armed and first checked, glommio treats
+/// its ready queue as empty and sleeps. (On a loaded machine this happens in one run of five at 1 ms, and never at 100
+/// ms or more.) A core's main task always yields or sleeps by itself, so glommio never sleeps while it exists.
 const PREEMPT: Duration = Duration::from_secs(3600);
 
 /// The task executor of one thread.
 pub struct Executor(Option<LocalExecutor>);
 
 impl Executor {
-    /// glommio's for io_uring, our own for epoll.
+    /// Creates glommio's executor for io_uring, or ours for epoll.
     ///
     /// # Errors
     /// When the kernel has no io_uring, forbids it, or memory may not be locked.
@@ -39,7 +37,7 @@ impl Executor {
         if backend == Backend::Epoll {
             return Ok(Executor(None));
         }
-        // glommio panics where no ring can be made.
+        // Probe first: glommio panics if it cannot create a ring.
         drop(IoUring::new(2)?);
         let made = LocalExecutorBuilder::default()
             .io_memory(IO_MEMORY_BYTES)
@@ -64,7 +62,7 @@ thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// How often tasks of this thread have been run. Two equal answers: none was ready in between.
+/// The number of task polls on this thread. If it is unchanged, no task was ready in between.
 pub(super) fn polls() -> u64 {
     POLLS.get()
 }
@@ -86,15 +84,15 @@ impl<F: Future> Future for Counted<F> {
     }
 }
 
-/// What every task is to be wrapped in, so that the main task sees that one ran: it sleeps only when
-/// none is ready.
+/// Wraps a task so that its polls are counted. Every task needs this, because the main task sleeps only when no other
+/// task has run.
 pub fn counted<F: Future>(future: F) -> Counted<F> {
     Counted { future }
 }
 
-/// Starts a task on this executor, in the queue of the caller, that nobody waits for. It ends when it returns, or
-/// at [`cancel_spawned`](super::cancel_spawned). It may run before this returns, up to where it first waits: the
-/// caller holds no borrow that it needs.
+/// Spawns a detached task in the caller's task queue. It runs until it returns or
+/// [`cancel_spawned`](super::cancel_spawned) drops it. It may be polled before this function returns, so the caller
+/// must hold no borrow that the task needs.
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
     #[cfg(not(feature = "sim"))]
     let future = super::detached::cancellable(Box::pin(future));
@@ -171,7 +169,7 @@ pub async fn yield_now() {
     .await;
 }
 
-/// Waits. Late by a turn of the main task.
+/// Sleeps for `duration`. May overshoot by one event-loop iteration.
 pub async fn sleep(duration: Duration) {
     #[cfg(feature = "sim")]
     super::sim::Sleep::new(duration).await;

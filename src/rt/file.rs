@@ -1,4 +1,4 @@
-//! File I/O that does not block an executor, and the aligned memory that direct I/O asks for.
+//! File I/O that does not block an executor, and aligned buffers for direct I/O.
 //!
 //! Everything here must be called from inside a running executor. File descriptors are borrowed:
 //! the caller keeps them open until the future resolves.
@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use super::driver::{Action, Op};
 use super::ring::Ring;
 
-/// What `O_DIRECT` asks memory, offsets and lengths to be multiples of, in bytes.
+/// The alignment that `O_DIRECT` requires of memory, offsets and lengths.
 pub const BLOCK_BYTES: usize = 4096;
 
 #[derive(Clone, Copy)]
@@ -23,8 +23,7 @@ struct Page([u8; BLOCK_BYTES]);
 
 const ZERO_PAGE: Page = Page([0; BLOCK_BYTES]);
 
-/// Growable bytes whose first one lies on a 4 KiB boundary. Kept and reused between writes, so
-/// that a steady writer allocates nothing.
+/// A growable buffer aligned to 4 KiB. It is reused between writes, so that steady writing allocates nothing.
 #[derive(Default)]
 pub struct AlignedBuffer {
     pages: Vec<Page>,
@@ -32,23 +31,22 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// An empty buffer without memory of its own.
+    /// Creates an empty buffer without allocating.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Bytes held without growing.
     pub fn capacity(&self) -> usize {
         self.pages.len() * BLOCK_BYTES
     }
 
-    /// Forgets the content, keeps the memory.
+    /// Empties the buffer and keeps its capacity.
     pub fn clear(&mut self) {
         self.len = 0;
     }
 
-    /// Gives the memory back where it exceeds `bytes_max`, so that one huge write does not stay
-    /// resident for ever. Forgets the content then.
+    /// Frees the buffer, with its content, if its capacity exceeds `bytes_max`, so that one huge write does not stay
+    /// resident forever.
     pub fn shrink(&mut self, bytes_max: usize) {
         if self.capacity() > bytes_max {
             *self = Self::default();
@@ -81,14 +79,12 @@ impl AlignedBuffer {
         self.as_mut_slice()[start..].fill(0);
     }
 
-    /// The content.
     pub fn as_slice(&self) -> &[u8] {
         // SAFETY: `pages` is contiguous, initialised memory of `capacity()` bytes and `len` never
         // exceeds that (`grow` precedes every change of `len`).
         unsafe { std::slice::from_raw_parts(self.pages.as_ptr().cast(), self.len) }
     }
 
-    /// The content, to be changed in place.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         // SAFETY: as in `as_slice`; the exclusive borrow of `self` makes it the only view.
         unsafe { std::slice::from_raw_parts_mut(self.pages.as_mut_ptr().cast(), self.len) }
@@ -103,14 +99,13 @@ impl std::ops::Deref for AlignedBuffer {
     }
 }
 
-/// Writes `buffer` at `offset` of `fd`, which was opened with `O_DIRECT`; length and offset are
-/// multiples of [`BLOCK_BYTES`]. Gives the buffer back with the count of bytes written. `durable`:
-/// on disk when it ends; else once [`fdatasync`] has followed, of whose end alone the core's main
-/// task is told.
+/// Writes `buffer` at `offset` of `fd`, which must be opened with `O_DIRECT`. Length and offset must be multiples of
+/// [`BLOCK_BYTES`]. Returns the number of bytes written, and the buffer. With `durable`, the data is on disk on
+/// completion. Otherwise an [`fdatasync`] must follow, and only its completion notifies the core's main task.
 ///
-/// On a disk that needs a flush for it, the kernel ends a durable write by a task on the CPU that
-/// the disk interrupts, behind whatever runs there: 0.05 ms sooner than write and [`fdatasync`]
-/// where that CPU idles, up to a time slice later where it does not.
+/// If the disk needs a cache flush, the kernel completes a durable write in a worker on the CPU that takes the disk's
+/// interrupts. That is 0.05 ms faster than a write and [`fdatasync`] if that CPU is idle, but up to a time slice slower
+/// if it is busy.
 pub async fn write_direct(
     fd: RawFd,
     buffer: AlignedBuffer,
@@ -127,8 +122,8 @@ pub async fn write_direct(
         };
         let op = Op { fd, action };
         if durable {
-            // SAFETY: the bytes are on the heap and belong to `buffer`, which the ring keeps until
-            // the write is through; moving the handle does not move them.
+            // SAFETY: the bytes are on the heap and belong to `buffer`, which the ring keeps until the write completes.
+            // Moving the handle does not move them.
             return unsafe { ring.run_file_op(op, buffer) }.await;
         }
         // SAFETY: as above.
@@ -141,7 +136,7 @@ pub async fn write_direct(
     .await
 }
 
-/// One `pwritev2`: the thread waits for the disk.
+/// One blocking `pwritev2`.
 pub(super) fn write_blocking(
     fd: RawFd,
     buffer: &[u8],
@@ -162,7 +157,7 @@ pub(super) fn write_blocking(
 pub async fn fdatasync(fd: RawFd) -> io::Result<()> {
     if let Some(ring) = Ring::current() {
         let action = Action::DataSync;
-        // SAFETY: the operation has no memory of its own.
+        // SAFETY: the operation references no memory.
         return unsafe { ring.run_file_op(Op { fd, action }, ()) }
             .await
             .0
@@ -179,12 +174,12 @@ pub async fn fdatasync(fd: RawFd) -> io::Result<()> {
 }
 
 thread_local! {
-    /// To this core's helper thread, which ends with it.
+    /// The job queue of this core's helper thread, which exits with the core.
     static HELPER: OnceCell<Sender<Box<dyn FnOnce() + Send>>> = const { OnceCell::new() };
 }
 
 fn start_helper() -> Sender<Box<dyn FnOnce() + Send>> {
-    // What is in it is bounded by the tasks that wait for its end.
+    // The queue is bounded by the number of tasks that await a job.
     let (sender, receiver) = unbounded::<Box<dyn FnOnce() + Send>>();
     let help = move || receiver.into_iter().for_each(|work| work());
     let started = std::thread::Builder::new()
@@ -196,16 +191,16 @@ fn start_helper() -> Sender<Box<dyn FnOnce() + Send>> {
     sender
 }
 
-/// Runs `work` on this core's helper thread: for the rare call that may block long (a cold
-/// read, a very large write). Costs a hop of 25-50 us. Where no thread can be made it blocks here.
+/// Runs `work` on this core's helper thread, for rare calls that may block for long (a cold read, a very large write).
+/// The thread hop costs 25-50 us. Runs inline if no thread can be spawned.
 ///
 /// # Panics
-/// As `work` does.
+/// If `work` panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = oneshot::channel();
     let guarded = move || {
         let done = catch_unwind(AssertUnwindSafe(work));
-        // Whoever asked may have given up.
+        // The caller's future may have been dropped.
         let _ = sender.send(done);
     };
     in_background(guarded);
@@ -216,7 +211,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// As [`blocking`], without waiting. `work` runs before all that this core submits later, and must not panic.
+/// Like [`blocking`], but does not wait. Jobs of one core run in order. `work` must not panic.
 pub fn in_background(work: impl FnOnce() + Send + 'static) {
     let sent = HELPER.with(|helper| helper.get_or_init(start_helper).send(Box::new(work)));
     if let Err(SendError(work)) = sent {
@@ -224,12 +219,12 @@ pub fn in_background(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Waits for an answer that another thread gives; `None` where it dropped its end.
+/// Awaits a value from another thread. Returns `None` if the sender was dropped.
 pub async fn receive_from_thread<T>(receiver: oneshot::Receiver<T>) -> Option<T> {
     super::cross_thread(receiver).await.ok()
 }
 
-/// Runs `future` to its end on a fresh executor of the calling thread: the entry of unit tests.
+/// Runs a unit test's `future` to completion on a new executor on the calling thread.
 #[cfg(test)]
 pub fn run_test<T>(future: impl Future<Output = T>) -> T {
     let executor = super::executor::Executor::new(super::Backend::Uring);

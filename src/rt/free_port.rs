@@ -1,5 +1,4 @@
-//! Ports for the servers of a test process: of the unit tests, and of `tests/it`, which has this
-//! file as a module too.
+//! Allocates server ports for the unit tests, and for `tests/it`, which includes this file as a module.
 //!
 //! A port stays reserved until the process ends, so a node can restart on it at any time:
 //! - A port and its peer port, 10,000 above, both lie below the kernel's ephemeral range.
@@ -13,15 +12,15 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::Mutex;
 
-/// What a node's peer port lies above its port.
+/// The offset of a node's peer port from its client port.
 pub const PEER_OFFSET: u16 = 10_000;
 
 const FIRST: u16 = 10_000;
 const BLOCK_PORTS: u16 = 600;
-/// So many that the last ends below the peer ports of the first.
+/// The last block must end below the peer ports of the first.
 const BLOCKS: u16 = PEER_OFFSET / BLOCK_PORTS;
 
-/// A block that is this process' as long as it lives: a name in the kernel that only one can have.
+/// A block of ports, locked for the life of the process by binding an abstract Unix socket.
 struct Block {
     unused: Range<u16>,
     _lock: UnixListener,
@@ -38,7 +37,7 @@ impl Block {
     }
 }
 
-/// A port that nobody listens on, nor on its peer port.
+/// Returns a free port whose peer port is free too.
 pub fn free_port() -> u16 {
     static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
     let mut claimed = CLAIMED.lock().expect("no earlier allocation failed");

@@ -15,7 +15,7 @@ use async_task::{Runnable, Task};
 use super::timer;
 use crate::sync::Mutex;
 
-/// How other threads reach an executor.
+/// The executor state through which other threads wake tasks.
 struct Remote {
     thread: Thread,
     /// `None` once the executor has ended.
@@ -52,7 +52,7 @@ pub(super) fn run<T>(future: impl Future<Output = T>) -> T {
     }));
     let _running = ExecutorGuard(remote.clone());
     let mut future = pin!(future);
-    // The root future borrows, so it is no task. An endless task stands in for it in the queue.
+    // The root future is not `'static`, so it cannot be a task. A placeholder task represents it in the ready queue.
     let root_waker = std::rc::Rc::new(RefCell::new(None::<Waker>));
     let shared_waker = root_waker.clone();
     let _placeholder = spawn(std::future::poll_fn(move |context| {
@@ -87,7 +87,7 @@ pub(super) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Ta
 
 fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
     let mut runnable = Some(runnable);
-    // A thread that is ending has no such cell any more.
+    // The thread-local may already be destroyed during thread exit.
     let _ = LOCAL.try_with(|local| match &mut *local.borrow_mut() {
         Some(local) if Arc::ptr_eq(&local.remote, remote) => local.ready.extend(runnable.take()),
         _ => {}
@@ -98,8 +98,8 @@ fn schedule(remote: &Arc<Remote>, runnable: Runnable) {
         remote.any_woken.store(true, Ordering::Release);
         return remote.thread.unpark();
     }
-    // The executor has ended. As with glommio, the task is leaked: whoever wakes it may be another thread,
-    // or hold a borrow that its destructors need.
+    // The executor has exited. As with glommio, the task is leaked: the caller may be another thread, or hold a borrow
+    // that the task's destructors need.
     std::mem::forget(runnable);
 }
 
@@ -115,7 +115,8 @@ fn next(remote: &Remote) -> Option<Runnable> {
     })
 }
 
-/// No task is ready. Only without a ring: a core's main task sleeps in that, and is always ready.
+/// Parks the thread while no task is ready. Reached only without a ring: a core's main task is always ready, and sleeps
+/// in its ring.
 fn idle() {
     match timer::until_next() {
         Some(due) => thread::park_timeout(due),

@@ -1,4 +1,4 @@
-//! Memory that this process may take.
+//! The process' memory limits, usage and fragmentation, and the allocator's size classes.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,19 +7,18 @@ static PEAK_BYTES: AtomicU64 = AtomicU64::new(0);
 
 static WASTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The least that was wasted since [`WASTED_BYTES`] was told.
+/// The lowest sample since [`WASTED_BYTES`] was last updated.
 static LOWEST_WASTED: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// What is always in use in a simulation: whoever has this for a limit needs room for all that comes.
+/// The constant memory usage in the simulator. With this as its `maxmemory`, a node must evict for every write.
 const SIMULATED_BYTES: u64 = 1 << 30;
 
 static SAMPLES: AtomicU64 = AtomicU64::new(0);
 
-/// What is free for less than so many looks may be on its way back to the system.
+/// Memory counts as wasted only if it stays free for this many samples. Until then it may still be returned to the OS.
 const WASTED_WINDOW_SAMPLES: u64 = 10;
 
-/// Bytes that the machine has, or the limit of this process' cgroup if that is lower. Read once; 0 where
-/// nobody tells.
+/// The machine's memory, or the cgroup's limit if that is lower. Read once; 0 if unknown.
 pub fn total_bytes() -> u64 {
     static BYTES: OnceLock<u64> = OnceLock::new();
     *BYTES.get_or_init(|| {
@@ -60,7 +59,7 @@ pub fn is_process_counted() -> bool {
     cfg!(feature = "sim") || super::allocator::has_hooks()
 }
 
-/// Bytes that the allocator has handed out, where it counts them ([`Counted`](super::Counted)); else 0. O(1).
+/// The bytes currently allocated, or 0 if the allocator is not [`Counted`](super::Counted). O(1).
 #[inline]
 pub fn in_use() -> u64 {
     if cfg!(feature = "sim") {
@@ -69,12 +68,12 @@ pub fn in_use() -> u64 {
     super::allocator::allocated_bytes().unwrap_or(0)
 }
 
-/// The most that was in use when somebody looked ([`sample`]).
+/// The highest usage that [`sample`] has seen.
 pub fn in_use_peak() -> u64 {
     PEAK_BYTES.load(Ordering::Relaxed)
 }
 
-/// Looks at what is in use and what is resident, for [`in_use_peak`] and [`wasted`]. About ten times a second.
+/// Samples allocated and resident memory for [`in_use_peak`] and [`wasted`]. Called about ten times a second.
 pub fn sample() {
     let in_use = in_use();
     PEAK_BYTES.fetch_max(in_use, Ordering::Relaxed);
@@ -89,18 +88,18 @@ pub fn sample() {
     }
 }
 
-/// Bytes that are resident and have been free for a second or more: holes between what is in use. O(1).
+/// Fragmentation: resident bytes that have been free for at least a second. O(1).
 pub fn wasted() -> u64 {
     WASTED_BYTES.load(Ordering::Relaxed)
 }
 
 /// The kernel's page size: 16 or 64 KiB on some Arm and POWER systems.
 fn page_bytes() -> u64 {
-    // SAFETY: it takes no memory, and does not fail for this name.
+    // SAFETY: `sysconf` takes no pointers, and cannot fail for this name.
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
 }
 
-/// Resident pages that are neither of files nor shared.
+/// Resident pages that are neither file-backed nor shared.
 fn private_pages() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let mut numbers = text
@@ -110,7 +109,7 @@ fn private_pages() -> Option<u64> {
     Some(numbers.next()?.saturating_sub(numbers.next()?))
 }
 
-/// Asks for the cache line at an address, whatever is there.
+/// Prefetches the cache line at any address, valid or not.
 #[inline]
 pub fn prefetch<T>(at: *const T) {
     #[cfg(target_arch = "x86_64")]
@@ -123,21 +122,21 @@ pub fn prefetch<T>(at: *const T) {
     let _ = at;
 }
 
-/// Up to here sizes are [`STEP`] apart, beyond it four lie between a power of two and the next.
+/// Size classes are [`STEP`] apart up to this size. Above it, there are four classes per power of two.
 const FINE_MAX: usize = 64;
 
-/// What mimalloc's smallest classes are apart, as `build.rs` compiles it.
+/// The spacing of mimalloc's smallest size classes, as `build.rs` compiles it.
 const STEP: usize = 8;
 
-/// What an allocation without a class is rounded up to. Not the kernel's page size: all replicas must count
-/// the same.
+/// The rounding of allocations above the largest class. Not the kernel's page size, because all replicas must count the
+/// same.
 const LARGE_STEP: usize = 4096;
 
-/// Largest class: above it every allocation has pages of its own.
+/// The largest size class. Larger allocations get dedicated pages.
 const CLASS_MAX: usize = 512 * 1024;
 
-/// Bytes that an allocation of `bytes` takes: the size of its class in mimalloc, which the server uses.
-/// What a program that embeds the library gets from another allocator is close to it. 0 for none. O(1).
+/// Rounds `bytes` up to its size class in mimalloc, the server's allocator; 0 stays 0. This also approximates an
+/// embedding application's allocator. O(1).
 #[inline]
 pub const fn good_size(bytes: usize) -> usize {
     if bytes <= FINE_MAX {

@@ -7,11 +7,10 @@ use crossbeam::queue::ArrayQueue;
 
 use super::park::Doorbell;
 
-/// Messages that a core's queue holds for each core that sends to it. A message carries a batch, so
-/// this is many turns' worth.
+/// A core's queue capacity per sending core. Each message carries a batch, so this covers many iterations.
 const MESSAGES_PER_SENDER: usize = 128;
 
-/// Messages with the core that they are from, oldest first.
+/// A FIFO of messages, each with its sending core.
 type Queue<M> = Arc<ArrayQueue<(usize, M)>>;
 
 /// Sends messages of one kind to the cores of a node, the sender's own included. Messages to one core keep their order.
@@ -28,8 +27,8 @@ pub struct Mesh<M> {
 
 struct Sender<M> {
     queue: Queue<M>,
-    /// What found the queue full, oldest first. Its bound is that of what a core's connections may
-    /// have in flight: they are not read while their requests wait here.
+    /// Messages that did not fit in the queue, oldest first. Bounded by the in-flight limits of the core's connections,
+    /// which are not read while their requests wait here.
     overflow: VecDeque<M>,
     doorbell: Doorbell,
     dirty: bool,
@@ -81,7 +80,7 @@ impl<M> Mesh<M> {
         }
     }
 
-    /// Rings the doorbell of every core that was sent something, and moves on what had no room.
+    /// Retries overflowed messages, and rings the doorbell of every core with new messages.
     pub fn flush(&mut self) {
         for sender in self
             .senders
@@ -100,7 +99,7 @@ impl<M> Mesh<M> {
         }
     }
 
-    /// Whether messages wait for room, so that [`Mesh::flush`] must be called again.
+    /// Whether overflowed messages remain, so that [`Mesh::flush`] must be called again.
     pub fn is_backed_up(&self) -> bool {
         self.senders
             .iter()
@@ -119,7 +118,6 @@ impl<M> Mesh<M> {
         self.inbox.capacity()
     }
 
-    /// Whether a message waits.
     #[inline]
     pub fn has_messages(&self) -> bool {
         !self.inbox.is_empty()

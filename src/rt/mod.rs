@@ -1,24 +1,24 @@
 //! The runtime: executors, timers, each core's ring, cross-core queues, wakes, and the host's limits.
 //!
-//! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With
-//! io_uring the executor is glommio's, but the ring is our own: glommio's lacks COOP_TASKRUN, and its TCP
-//! streams cost a poll and two calls a request. With epoll both are our own ([`backend`]). The core's main
-//! task ends its turns in the ring ([`Ring::submit_and_wait`]): the executor's other tasks run, timers fire
-//! ([`timer`]), and when nothing is left the thread sleeps there until the kernel or another core's
-//! doorbell ([`park`]) wakes it. glommio's own reactor, at whose rings a sleep and a wake cost some fifteen
-//! system calls, does not run at all.
+//! Each core runs one [`Runtime`]: an executor for its tasks, and a [`ring`] for sockets and files. With io_uring the
+//! executor is glommio's, but the ring is ours: glommio's lacks COOP_TASKRUN, and its TCP streams cost a poll and two
+//! system calls per request. With epoll both are ours ([`backend`]).
+//!
+//! The core's main task ends each iteration in the ring ([`Ring::submit_and_wait`]). There the other tasks run and timers fire
+//! ([`timer`]). If no work is left, the thread sleeps until the kernel or its doorbell, an eventfd ([`park`]), wakes
+//! it. glommio's reactor never runs: it takes about fifteen system calls to sleep and wake.
 //!
 //! Invariants
-//! - `glommio::` is named here alone.
+//! - Only this module uses `glommio::`.
 //! - All cores of a node have the same backend, and nothing outside this module depends on which.
 //! - A ring is entered by one thread only, the one that made it (SINGLE_ISSUER).
 //! - A buffer that the kernel may write to or read from is owned by the ring until its completion.
-//! - A core that is about to sleep has said so before it looked at its queues for the last time, so
-//!   that whoever pushes after that look rings its doorbell.
-//! - What other threads wake is awaited through [`cross_thread`], and every task is spawned by [`spawn`] or
-//!   [`counted`]: a core sleeps when none of them ran.
+//! - A core announces that it will sleep before it checks its queues for the last time, so any later push rings its
+//!   doorbell.
+//! - Futures that other threads wake are awaited through [`cross_thread`]. Every task goes through [`spawn`] or
+//!   [`counted`], because a core sleeps when no counted task has run.
 //!
-//! Not done here: what the bytes mean (`resp/`, `log/`).
+//! Not done here: protocols and file formats (`resp/`, `log/`).
 
 pub mod allocator;
 pub mod backend;

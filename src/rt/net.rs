@@ -1,8 +1,7 @@
 //! TCP between nodes: connections whose operations are futures on the core's own ring.
 //!
-//! Clients' sockets are the main task's ([`Ring::receive`], [`Ring::send`]); these here any task of
-//! the executor may use, one receive and one send at a time each. Buffers are owned by the
-//! operation and come back with its result.
+//! Client sockets belong to the main task ([`Ring::receive`], [`Ring::send`]), but any task may use these. Each allows
+//! one receive and one send at a time. An operation owns its buffer and returns it with the result.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -20,13 +19,12 @@ use super::ring::Ring;
 use super::socket;
 use crate::limits::{LOOKUPS_MAX, PEER_BACKLOG};
 
-/// One connection. Clones share it; it is closed when the last clone and the last operation on it
-/// are gone.
+/// A TCP connection, shared by its clones. It is closed once all clones are dropped and all operations have completed.
 #[derive(Clone)]
 pub struct Stream(Rc<TcpStream>);
 
-/// Ends a connection whose operation is given up: it would otherwise hold its socket and its memory
-/// until the other side does something.
+/// Shuts down a connection if an operation's future is dropped. The operation would otherwise hold the socket and its
+/// buffer until the peer acts.
 struct ShutdownOnDrop<'s>(Option<&'s Stream>);
 
 impl Drop for ShutdownOnDrop<'_> {
@@ -38,10 +36,10 @@ impl Drop for ShutdownOnDrop<'_> {
 }
 
 impl Stream {
-    /// Runs an operation to its end. Dropping the future ends the connection.
+    /// Runs an operation to completion. Dropping the future shuts down the connection.
     ///
     /// # Safety
-    /// As of [`Ring::run_op`]; the socket is kept open.
+    /// The same as for [`Ring::run_op`], except that this function keeps the socket open.
     async unsafe fn operate<K: 'static>(
         &self,
         ring: &Ring,
@@ -50,17 +48,17 @@ impl Stream {
     ) -> (io::Result<usize>, K) {
         let mut guard = ShutdownOnDrop(Some(self));
         let fd = self.0.as_raw_fd();
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller guarantees that `resources` keeps the operation's memory valid.
         let (result, returned) =
             unsafe { ring.run_op(Op { fd, action }, (resources, self.clone())) }.await;
         guard.0 = None;
         (result, returned.0)
     }
 
-    /// Connects to `address`. Dropping the future gives the attempt up.
+    /// Connects to `address`. Dropping the future cancels the attempt.
     ///
     /// # Errors
-    /// As connect(2), or where this core has no ring.
+    /// As connect(2), or if this core has no ring.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         let ring = ring()?;
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
@@ -73,8 +71,8 @@ impl Stream {
         Ok(stream)
     }
 
-    /// Lets the kernel give the connection up when what was sent stays unacknowledged for
-    /// `timeout`, or when nobody answers its probes for about that long.
+    /// Makes the kernel close the connection if sent data stays unacknowledged for `timeout`, or keepalive probes fail
+    /// for about that long.
     ///
     /// # Errors
     /// As setsockopt(2).
@@ -82,11 +80,10 @@ impl Stream {
         socket::set_timeout(&self.0, timeout)
     }
 
-    /// Receives up to the length of `buffer` into its front. 0 bytes: the other side has ended.
-    /// Dropping the future ends the connection.
+    /// Receives into `buffer`, up to its length. 0 bytes means EOF. Dropping the future shuts down the connection.
     ///
     /// # Errors
-    /// As recv(2), or where this core has no ring.
+    /// As recv(2), or if this core has no ring.
     pub async fn receive(&self, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let ring = match ring() {
             Ok(ring) => ring,
@@ -104,7 +101,7 @@ impl Stream {
     /// sent.
     ///
     /// # Errors
-    /// As send(2), or where this core has no ring. Any part may have been sent.
+    /// As send(2), or if this core has no ring. Part of the data may have been sent.
     pub async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let ring = match ring() {
             Ok(ring) => ring,
@@ -127,9 +124,9 @@ impl Stream {
         (Ok(()), bytes)
     }
 
-    /// Ends both directions: operations under way complete.
+    /// Shuts down both directions, which completes the operations in flight.
     pub fn shutdown(&self) {
-        // Already ended by the other side, or not yet connected: nothing is left to end.
+        // Fails only if the socket is already closed or not yet connected.
         let _ = self.0.shutdown(std::net::Shutdown::Both);
     }
 
@@ -146,10 +143,10 @@ impl Stream {
         peer.ip().is_loopback() || peer.ip() == local.ip()
     }
 
-    /// Gives the socket to another thread, set not to wait. No operation may be under way.
+    /// Converts to a non-blocking socket that can move to another thread. No operation may be in flight.
     ///
     /// # Errors
-    /// Where others hold it, too, or as fcntl(2).
+    /// If the stream has other clones, or as fcntl(2).
     pub fn detach(self) -> io::Result<TcpStream> {
         let shared = || io::Error::other("the connection is in use");
         let stream = Rc::into_inner(self.0).ok_or_else(shared)?;
@@ -163,7 +160,7 @@ impl Stream {
 pub struct Listener(Rc<TcpListener>);
 
 impl Listener {
-    /// Listens on `address`, alone.
+    /// Listens on `address` exclusively.
     ///
     /// # Errors
     /// As bind(2) and listen(2), `AddrInUse` among them.
@@ -174,7 +171,7 @@ impl Listener {
         Listener::share(address)
     }
 
-    /// Listens on `address`, also where this process does so on a part of it.
+    /// Listens on `address`, even if this process already listens on an overlapping address.
     ///
     /// # Errors
     /// As bind(2) and listen(2), `AddrInUse` among them.
@@ -183,7 +180,7 @@ impl Listener {
         Ok(Listener(Rc::new(listener)))
     }
 
-    /// Where it listens.
+    /// The bound address.
     ///
     /// # Errors
     /// As getsockname(2).
@@ -201,30 +198,28 @@ impl Listener {
         // SAFETY: no memory is passed; the listener is kept until the operation ends.
         let (accepted, _listener) = unsafe { ring()?.run_op(op, self.clone()) }.await;
         let fd = accepted? as i32;
-        // SAFETY: the descriptor is new and owned here alone.
+        // SAFETY: the descriptor is new and has no other owner.
         let stream = Stream(Rc::new(unsafe { TcpStream::from_raw_fd(fd) }));
         stream.0.set_nodelay(true)?;
         Ok(stream)
     }
 
-    /// Accepts no more: an accept under way fails.
+    /// Stops accepting connections. A pending accept fails.
     pub fn close(&self) {
         let _ = SockRef::from(&*self.0).shutdown(std::net::Shutdown::Both);
     }
 }
 
 thread_local! {
-    /// Held by each lookup of this core that is under way.
+    /// Each of this core's lookups in flight holds a clone, so the reference count counts them.
     static LOOKUPS: Arc<()> = Arc::new(());
 }
 
-/// The addresses that `host` stands for. A name is looked up on a thread of its own: the lookup
-/// may take many seconds, for which the executor's helper thread must not be missing. It goes on
-/// when the future is dropped.
+/// Resolves `host`. Each lookup gets a new thread, because it may take many seconds and must not block the helper
+/// thread. The lookup continues if the future is dropped.
 ///
 /// # Errors
-/// Where the name has no address, or no thread can be made; `WouldBlock` where as many lookups as
-/// there may be have not come to their end.
+/// If the name has no address, or no thread can be spawned. `WouldBlock` if too many lookups are in flight.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
@@ -241,7 +236,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         .spawn(move || {
             let found = std::net::ToSocketAddrs::to_socket_addrs(&(name.as_str(), port));
             drop(lookup);
-            // Whoever asked may have given up.
+            // The caller's future may have been dropped.
             let _ = sender.send(found.map(Vec::from_iter));
         })?;
     let found = super::file::receive_from_thread(receiver).await;
@@ -255,7 +250,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// What `future` gives, if it takes no longer than `duration`.
+/// Awaits `future` with a timeout. Returns `None` if `duration` elapses first.
 pub async fn with_timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     let timer = std::pin::pin!(super::sleep(duration));
@@ -269,8 +264,7 @@ fn ring() -> io::Result<Ring> {
     Ring::current().ok_or_else(|| io::Error::other("this core has no ring"))
 }
 
-/// Runs `future` to its end on a fresh executor of the calling thread that has a ring, with a main
-/// task as a node's: the entry of unit tests.
+/// Runs a unit test's `future` to completion on a new executor with a ring and a main task, as on a node's core.
 #[cfg(test)]
 pub fn run_test<T: 'static>(future: impl Future<Output = T> + 'static) -> T {
     run_test_on(super::Backend::Uring, future)
@@ -318,7 +312,7 @@ mod tests {
             });
             let stream = Stream::connect(address).await.unwrap();
             stream.set_timeout(Duration::from_secs(2)).unwrap();
-            // More than the socket's buffers take: it must be read while it is written.
+            // The data exceeds the socket buffers, so it must be read while it is written.
             let sent: Vec<u8> = (0..8_000_000u32).map(|number| number as u8).collect();
             let (writer, copy) = (stream.clone(), sent.clone());
             super::super::spawn(async move { writer.send(copy).await.0.unwrap() });
@@ -389,7 +383,8 @@ mod tests {
             );
             drop(stream);
             assert_eq!(accepted.receive(vec![0; 10]).await.0.unwrap(), 0);
-            // With its backlog full, a listener neither answers nor refuses: the socket must not stay behind.
+            // A listener with a full backlog neither accepts nor refuses. Cancelled connects must not leak their
+            // sockets.
             let unresponsive = socket::listen("127.0.0.1:0".parse().unwrap(), 0).unwrap();
             let unresponsive = unresponsive
                 .local_addr()

@@ -1,4 +1,4 @@
-//! Going to sleep and being woken.
+//! Parking and waking of cores.
 
 use std::cell::Cell;
 use std::io;
@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use crate::sync::Mutex;
 
-/// How other threads wake a core.
+/// An eventfd through which other threads wake a core.
 #[derive(Clone)]
 pub struct Doorbell(Arc<DoorbellState>);
 
 struct DoorbellState {
     eventfd: OwnedFd,
     parked: AtomicBool,
-    /// Tasks of the core that other threads called, and whether there are any.
+    /// The ids of tasks that other threads want woken, and whether there are any.
     wakes: Mutex<Vec<u64>>,
     has_wakes: AtomicBool,
 }
@@ -25,7 +25,7 @@ impl Doorbell {
     /// # Errors
     /// When the process has no file descriptor left.
     pub fn new() -> io::Result<Doorbell> {
-        // SAFETY: eventfd(2) with plain arguments; the result is checked and owned here alone.
+        // SAFETY: eventfd(2) takes no pointers. The result is checked, and has no other owner.
         let eventfd = unsafe {
             let fd = libc::eventfd(0, libc::EFD_CLOEXEC);
             if fd < 0 {
@@ -44,29 +44,29 @@ impl Doorbell {
     /// Wakes the core if it sleeps. Call after pushing to a queue that it reads.
     #[inline]
     pub fn ring(&self) {
-        // Orders the push before the look at `parked`; pairs with the fence in `Parker::arm`.
+        // Orders the push before the load of `parked`; pairs with the fence in `Parker::arm`.
         fence(Ordering::SeqCst);
         if self.0.parked.load(Ordering::Relaxed) && self.0.parked.swap(false, Ordering::Relaxed) {
             let one = 1u64.to_ne_bytes();
-            // SAFETY: eight bytes to an eventfd that is open as long as `self`. It blocks where its
-            // counter is full: after 2^64 wakes that the core did not read.
+            // SAFETY: writes eight bytes to an eventfd that `self` keeps open. The write would block only after 2^64
+            // unread wakes.
             unsafe { libc::write(self.0.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len()) };
         }
     }
 
-    /// Asks the core to wake one of its tasks, by its number.
+    /// Queues a wake for the task with this id, and wakes the core.
     pub(super) fn wake_task(&self, number: u64) {
         self.0.wakes.lock().push(number);
         self.0.has_wakes.store(true, Ordering::Release);
         self.ring();
     }
 
-    /// Whether there are calls.
+    /// Whether any task wakes are queued.
     pub(super) fn has_task_wakes(&self) -> bool {
         self.0.has_wakes.load(Ordering::Relaxed)
     }
 
-    /// The calls since the last time.
+    /// Removes and returns the queued task ids.
     pub(super) fn take_task_wakes(&self) -> Vec<u64> {
         if !self.has_task_wakes() {
             return Vec::new();
@@ -82,7 +82,7 @@ impl AsRawFd for Doorbell {
     }
 }
 
-/// What keeps a core's main task from sleeping. Not `Send`.
+/// Tracks whether a core's main task may sleep. Not `Send`.
 #[derive(Clone)]
 pub struct Parker(Rc<State>);
 
@@ -101,30 +101,29 @@ impl Parker {
         &self.0.doorbell
     }
 
-    /// Has the main task make another turn before it sleeps. From the same core.
+    /// Makes the main task run another iteration before it sleeps. Must be called from the same core.
     #[inline]
     pub fn notify(&self) {
         self.0.notified.set(true);
     }
 
-    /// Whether something was notified since the last call of [`Parker::start_iteration`].
+    /// Whether [`Parker::notify`] was called during this iteration.
     pub(super) fn is_notified(&self) -> bool {
         self.0.notified.get()
     }
 
-    /// The main task looks at everything from here on.
+    /// Clears the notification, because the new iteration polls all sources of work.
     pub(super) fn start_iteration(&self) {
         self.0.notified.set(false);
     }
 
-    /// Announces that the core is about to sleep. Whoever calls it looks at every queue once more
-    /// before the core does.
+    /// Announces that the core is about to sleep. The caller must then check every queue once more before sleeping.
     pub(super) fn arm(&self) {
         self.0.doorbell.0.parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// The core is awake.
+    /// Marks the core as awake.
     pub(super) fn disarm(&self) {
         self.0.doorbell.0.parked.store(false, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
 //! Preemption of a core's main task, for synchronous code that runs for seconds: a script.
 //!
-//! The task is polled on a stack of its own. At a [`point`] that stack is suspended, the executor's other
-//! tasks get a round, and the task resumes where it was. So Raft keeps sending heartbeats, voting and
-//! replicating on a core that it shares with a shard.
+//! The task is polled on a separate stack. At a [`point`], that stack is suspended, the executor's other tasks run
+//! once, and the task resumes. This lets Raft keep sending heartbeats, voting and replicating on a core that it shares
+//! with a shard.
 //!
 //! Invariants
 //! - The suspended task keeps all its borrows. Code that reaches a [`point`] holds no `RefCell` borrow
@@ -47,7 +47,7 @@ pub async fn run<T: 'static>(
     task: impl Future<Output = T>,
     mut meanwhile: impl AsyncFnMut(),
 ) -> io::Result<T> {
-    /// Also after a panic.
+    /// Clears `YIELDER` on drop, including after a panic.
     struct YielderGuard;
     impl Drop for YielderGuard {
         fn drop(&mut self) {
@@ -100,7 +100,7 @@ pub fn point() {
         return;
     }
     YIELDER.set(None);
-    // SAFETY: it is set only while the coroutine that owns it runs, so this is that coroutine's stack.
+    // SAFETY: `YIELDER` is set only while its coroutine runs, so this code is on that coroutine's stack.
     unsafe { yielder.as_ref() }.suspend(Suspended::Preempted);
     YIELDER.set(Some(yielder));
     RESUMED.set(Some(Instant::now()));

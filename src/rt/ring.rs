@@ -1,8 +1,8 @@
 //! A core's queue of I/O operations, on io_uring or on epoll.
 //!
-//! Operations on clients' sockets come back as [`Completion`]s to the core's main task; those on
-//! files and on peers' sockets are futures. What is pushed is submitted at the end of the main task's
-//! turn ([`Ring::submit_and_wait`]), which also gathers what completed and sleeps where nothing is left to do.
+//! Operations on client sockets are returned as [`Completion`]s to the core's main task; those on files and peer
+//! sockets are futures. [`Ring::submit_and_wait`] submits the queued operations at the end of each event-loop
+//! iteration, collects completions, and sleeps if the core is idle.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,39 +21,39 @@ use super::driver::{
 use super::park::{Doorbell, Parker};
 use super::{blocking, cross, executor, timer};
 
-/// Longest sleep where the main task has nothing to look after.
+/// Longest sleep in [`Ring::drive`].
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Rounds of the executor's other tasks before a turn ends, at most: they wake each other, and what
-/// they begin is submitted together.
+/// Maximum number of yields to the executor's other tasks per iteration. Tasks wake each other, and the operations that
+/// they start are submitted together.
 const ROUNDS_MAX: usize = 4;
 
-/// What a socket operation's completion is matched by: 56 bits of the caller's choice.
+/// Matches a completion to its socket operation: 56 bits of the caller's choice.
 pub type Token = u64;
 
-/// A socket operation that ended or, for accept and receive, delivered once more.
+/// The result of a socket operation. A multishot receive produces several.
 #[derive(Debug)]
 pub enum Completion {
-    /// A connection was accepted, or why not.
+    /// An accept returned a connection or failed.
     Accepted {
         token: Token,
         result: io::Result<RawFd>,
     },
-    /// Bytes arrived in buffer `buffer` (to be recycled); no buffer and 0 bytes at the end.
+    /// Bytes arrived in `buffer`, which the caller must recycle. At EOF: no buffer and 0 bytes.
     Received {
         token: Token,
         result: io::Result<usize>,
         buffer: Option<u16>,
         more: bool,
     },
-    /// A send ended after this many bytes.
+    /// A send completed; `result` is the number of bytes sent.
     Sent {
         token: Token,
         result: io::Result<usize>,
     },
 }
 
-/// What the kernel reads during a vectored send, besides the bytes.
+/// The `iovec`s and `msghdr` that the kernel reads during a vectored send.
 pub struct VectoredSend {
     slices: Vec<libc::iovec>,
     header: libc::msghdr,
@@ -95,7 +95,7 @@ thread_local! {
 }
 
 impl Ring {
-    /// Makes a ring and its receive buffers, for this thread. `parker` is woken by completions.
+    /// Creates this thread's ring and its receive buffers. Completions wake `parker`.
     ///
     /// # Errors
     /// When the kernel refuses the backend.
@@ -117,7 +117,7 @@ impl Ring {
         })))
     }
 
-    /// The ring of this core, where one was made.
+    /// This core's ring, if it has one.
     pub fn current() -> Option<Ring> {
         CURRENT.with(|current| current.borrow().clone())
     }
@@ -127,17 +127,15 @@ impl Ring {
         drop(CURRENT.replace(ring));
     }
 
-    /// What keeps this core awake.
     pub fn parker(&self) -> &Parker {
         &self.0.parker
     }
 
-    /// Lets this core look for work before it sleeps, `limit` at most, where that pays.
+    /// Lets this core busy-poll for up to `limit` before it sleeps, as long as spinning pays off.
     pub fn spin_before_sleep(&self, limit: Duration) {
         self.0.spin.set_limit(limit);
     }
 
-    /// What wakes this core.
     pub(super) fn doorbell(&self) -> &Doorbell {
         self.0.parker.doorbell()
     }
@@ -147,14 +145,15 @@ impl Ring {
         CURRENT.with_borrow(|current| current.is_some())
     }
 
-    /// Ends a turn of the core's main task: lets the executor's other tasks run, submits what was
-    /// pushed, gathers what completed. Where nothing is left to do it sleeps until something
-    /// completes, a timer is due, or another core rings, `limit` at most: nothing runs, the main
-    /// task is not `busy` and nothing was notified, and `has_work` finds nothing that would come
-    /// without a wake. Answers whether anything completed.
+    /// Ends an event-loop iteration: runs the executor's other tasks, submits the queued operations and collects
+    /// completions. Returns whether anything completed.
+    ///
+    /// An idle core sleeps for up to `limit`, until an operation completes, a timer is due or its doorbell rings. It is
+    /// idle if no task ran, `busy` is false, the parker was not notified, and `has_work` finds nothing in a last check
+    /// of the queues.
     ///
     /// # Errors
-    /// When the kernel refuses the ring itself: nothing can go on.
+    /// If the ring itself fails, which is fatal.
     pub async fn submit_and_wait(
         &self,
         completions: &mut Vec<Completion>,
@@ -187,11 +186,11 @@ impl Ring {
         entered
     }
 
-    /// Submits what was pushed, then makes the writes for which the core stands still
-    /// ([`blocking`]). Answers whether there were any.
+    /// Submits the queued operations, then runs the pending inline writes ([`blocking`]), which block the core. Returns
+    /// whether there were any.
     ///
     /// # Errors
-    /// As of [`Ring::submit_and_wait`].
+    /// See [`Ring::submit_and_wait`].
     pub fn run_inline_writes(&self, completions: &mut Vec<Completion>) -> io::Result<bool> {
         let any = blocking::has_waiting();
         if any {
@@ -201,8 +200,8 @@ impl Ring {
         Ok(any)
     }
 
-    /// Submits what was pushed, gathers what completed, and sleeps for that where it may. Answers
-    /// whether anything did.
+    /// Submits the queued operations and collects completions, waiting up to `sleep` for one. Returns whether anything
+    /// completed.
     fn enter(
         &self,
         completions: &mut Vec<Completion>,
@@ -210,7 +209,7 @@ impl Ring {
     ) -> io::Result<bool> {
         let mut driver = self.0.driver.borrow_mut();
         self.push_waiting(&mut driver);
-        // A ring that was full leaves something out: a sleep would not hear of it.
+        // Do not sleep while operations are unsubmitted, as after a full ring: they could not wake the core.
         let sleep = sleep.filter(|sleep| !sleep.is_zero() && !self.has_file_to_submit());
         let (mut any, mut arrivals) = (false, 0);
         let on_event = |event: Event| {
@@ -230,26 +229,25 @@ impl Ring {
         Ok(any)
     }
 
-    /// How many awaited operations have not ended, or still hold their result.
+    /// Number of awaited operations that are in flight or whose result was not taken yet.
     #[cfg(test)]
     pub(super) fn operations_in_flight(&self) -> usize {
         self.0.operations.borrow().count()
     }
 
-    /// Whether a file operation ended since the last call.
+    /// Whether a file operation completed since the last call.
     #[inline]
     pub fn take_file_completed(&self) -> bool {
         std::mem::take(&mut self.0.operations.borrow_mut().file_completed)
     }
 
-    /// Whether an operation on a file, or on a peer's socket, waits for the turn's end to be
-    /// submitted or made.
+    /// Whether a file or peer socket operation is queued for the end of this iteration.
     #[inline]
     pub fn has_file_to_submit(&self) -> bool {
         !self.0.operations.borrow().waiting.is_empty() || blocking::has_waiting()
     }
 
-    /// Gives a receive buffer back after its bytes were used.
+    /// Returns a receive buffer to the pool after its bytes were consumed.
     pub fn recycle(&self, buffer: u16) {
         match &mut *self.0.driver.borrow_mut() {
             Driver::Uring(_) => self.0.buffers.borrow_mut().recycle(buffer),
@@ -257,18 +255,18 @@ impl Ring {
         }
     }
 
-    /// Lets the kernel see what was recycled. Once a turn.
+    /// Makes the recycled buffers visible to the kernel. Call once per iteration.
     pub fn publish_buffers(&self) {
         self.0.buffers.borrow_mut().publish();
     }
 
-    /// Calls `use_bytes` with what arrived in `buffer`.
+    /// Calls `use_bytes` with the bytes received in `buffer`.
     #[inline]
     pub fn with_bytes<R>(&self, buffer: u16, len: usize, use_bytes: impl FnOnce(&[u8]) -> R) -> R {
         use_bytes(self.0.buffers.borrow().bytes(buffer, len))
     }
 
-    /// As [`Ring::with_bytes`], for bytes that are changed where they lie.
+    /// Like [`Ring::with_bytes`], for modifying the bytes in place.
     #[inline]
     pub fn with_bytes_mut<R>(
         &self,
@@ -286,12 +284,12 @@ impl Ring {
         self.push(listener, Action::Accept(flags), ACCEPT | token);
     }
 
-    /// Receives from `socket` until it ends or fails, or buffers run out (`more` false).
+    /// Starts a multishot receive. It stops (`more` is false) at EOF, on an error, or when buffers run out.
     pub fn receive(&self, socket: RawFd, token: Token) {
         self.push(socket, Action::ReceiveMulti, RECEIVE | token);
     }
 
-    /// Sends `bytes`, or a first part of them.
+    /// Sends `bytes`; the send may be partial.
     ///
     /// # Safety
     /// `bytes` must stay in place and unchanged until the send's completion was seen.
@@ -338,12 +336,12 @@ impl Ring {
         }
     }
 
-    /// Ends the accept with `token`; unless it has a connection already, it completes with an error.
+    /// Cancels the accept with `token`; unless it has a connection already, it completes with an error.
     pub fn cancel_accept(&self, listener: RawFd, token: Token) {
         self.push(listener, Action::Cancel(ACCEPT | token), IGNORE);
     }
 
-    /// Ends the receive with `token`; it completes once more, with `ECANCELED`.
+    /// Cancels the receive with `token`; it completes once more, with `ECANCELED`.
     pub fn cancel_receive(&self, socket: RawFd, token: Token) {
         self.push(socket, Action::Cancel(RECEIVE | token), IGNORE);
     }
@@ -356,11 +354,11 @@ impl Ring {
         }
     }
 
-    /// Runs a file operation, whose end the main task is told ([`Ring::take_file_completed`]). `resources`
-    /// holds whatever memory `op` points to.
+    /// Runs a file operation whose completion is reported to the main task ([`Ring::take_file_completed`]). `resources`
+    /// owns the memory that `op` points to.
     ///
     /// # Errors
-    /// As the operation's own.
+    /// If the operation fails.
     ///
     /// # Safety
     /// Every pointer in `op` must stay valid as long as `resources` lives, and its descriptor open.
@@ -372,14 +370,13 @@ impl Ring {
         self.start_op(op, resources, FILE)
     }
 
-    /// Runs any other operation that is awaited where it was begun. The main task submits it and
-    /// is not told of its end.
+    /// Runs an operation that only its caller awaits. The main task submits it, but is not notified of its completion.
     ///
     /// # Errors
-    /// As the operation's own.
+    /// If the operation fails.
     ///
     /// # Safety
-    /// As of [`Ring::run_file_op`]. `resources` outlives a dropped future until the operation has ended.
+    /// See [`Ring::run_file_op`]. If the future is dropped, `resources` lives on until the operation completes.
     pub(super) unsafe fn run_op<K: 'static>(
         &self,
         op: Op,
@@ -415,8 +412,8 @@ impl Ring {
         })
     }
 
-    /// Runs `future` to its end while no main task does turns: before it starts and after it has
-    /// ended. Sockets must be quiet meanwhile.
+    /// Runs `future` to completion before the event loop starts or after it ends. Client sockets must be idle
+    /// meanwhile.
     pub async fn drive<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         let mut completions = Vec::new();
@@ -428,7 +425,7 @@ impl Ring {
                 return value;
             }
             let is_woken = || woken.0.load(Ordering::Relaxed);
-            // A ring that the kernel gave up is met again, and reported, by the main task.
+            // If the ring has failed, the main task gets the same error and reports it.
             let _ = self
                 .submit_and_wait(&mut completions, is_woken(), SLEEP_MAX, is_woken)
                 .await;
@@ -457,14 +454,14 @@ impl Ring {
         drop(operations);
         match completed {
             Some(CompletionAction::Wake(waker)) => waker.wake(),
-            // It may close a socket.
+            // Dropping the resources may close a socket.
             Some(CompletionAction::Drop(resources)) => drop(resources),
             None => {}
         }
     }
 }
 
-/// A future that is polled again whatever happened is to be polled at once.
+/// A waker that only sets a flag, so that [`Ring::drive`] polls again without sleeping.
 #[derive(Default)]
 struct WakeFlag(AtomicBool);
 

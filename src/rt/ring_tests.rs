@@ -1,4 +1,4 @@
-//! What the main task relies on, on both backends.
+//! Tests of the ring's behaviour that the main task relies on, on both backends.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -31,7 +31,7 @@ async fn next(ring: &Ring) -> Vec<Completion> {
     completions
 }
 
-/// The errno with which the only operation ends.
+/// The errno of the only pending operation, which must fail.
 async fn failure(ring: &Ring) -> i32 {
     let errno = match &next(ring).await[..] {
         [Completion::Sent { result, .. }]
@@ -180,7 +180,7 @@ fn a_peer_receive_is_not_starved_by_many_ready_clients() {
         }
         let mut byte = Box::new(0);
         let (fd, action) = (peer.0.as_raw_fd(), Action::Receive(&raw mut *byte, 1));
-        // SAFETY: the byte is on the heap, and kept.
+        // SAFETY: the byte is on the heap, and the operation owns it.
         let received = unsafe { ring.run_op(Op { fd, action }, byte) };
         assert!(next(&ring).await.len() < clients.len());
         let (count, byte) = futures::FutureExt::now_or_never(received).unwrap();

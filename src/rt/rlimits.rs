@@ -2,18 +2,18 @@
 
 use crate::limits::DescriptorBudget;
 
-/// Raises the soft limits of open files and locked memory to the hard ones. A shell's are low.
+/// Raises the soft limits of open files and locked memory to the hard ones, because shell defaults are low.
 pub fn raise_soft_limits() {
     descriptors_max();
     raise(libc::RLIMIT_MEMLOCK as i32);
 }
 
-/// Raises the soft limit of open files to the hard one, and answers it.
+/// Raises the soft limit of open files to the hard one, and returns it.
 pub fn descriptors_max() -> usize {
     raise(libc::RLIMIT_NOFILE as i32)
 }
 
-/// The division of the current soft limit of open files. One system call; a simulation has a fixed limit.
+/// The descriptor budget under the current soft `RLIMIT_NOFILE`. One system call; a simulation has a fixed limit.
 pub fn descriptor_budget() -> DescriptorBudget {
     let limit = match cfg!(feature = "sim") {
         true => 1 << 20,
@@ -27,7 +27,7 @@ pub(super) fn locked_bytes_max() -> usize {
     soft(get(libc::RLIMIT_MEMLOCK as i32))
 }
 
-/// The soft limits of the address space and of its private writable part, in bytes, where there are any.
+/// The soft `RLIMIT_AS` and `RLIMIT_DATA` in bytes; `None` if unlimited.
 pub(super) fn mapped_bytes_max() -> [Option<u64>; 2] {
     let limits = [libc::RLIMIT_AS, libc::RLIMIT_DATA].map(|resource| get(resource as i32).rlim_cur);
     limits.map(|limit| (limit != libc::RLIM_INFINITY).then_some(limit))

@@ -1,4 +1,4 @@
-//! A file without a name, for bytes that outgrow memory and need not outlive the process.
+//! An unnamed temporary file, for data that outgrows memory and need not outlive the process.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -10,13 +10,13 @@ use std::rc::Rc;
 use super::driver::{Action, Op};
 use super::ring::Ring;
 
-/// Bytes on a disk, through the core's own ring. Clones share them; they are gone with the last
-/// one, or with the process.
+/// A temporary file, accessed through the core's ring. Clones share it; it is deleted when the last one is dropped or
+/// the process exits.
 #[derive(Clone)]
 pub struct Scratch(Rc<File>);
 
 impl Scratch {
-    /// An empty one on the disk of `folder`, which is made where it is missing.
+    /// Creates an empty file in `folder`, and the folder if it is missing.
     ///
     /// # Errors
     /// As mkdir(2) and open(2).
@@ -33,7 +33,7 @@ impl Scratch {
         }
     }
 
-    /// For file systems without unnamed files: one whose name is gone at once.
+    /// Fallback for file systems without `O_TMPFILE`: creates a file and unlinks it.
     fn unlinked(folder: &Path) -> io::Result<Scratch> {
         let path = folder.join(format!("scratch-{}", std::process::id()));
         let file = OpenOptions::new()
@@ -46,14 +46,14 @@ impl Scratch {
         Ok(Scratch(Rc::new(file)))
     }
 
-    /// One on a disk without room.
+    /// A file whose writes fail with `ENOSPC`.
     #[cfg(test)]
     pub fn full() -> Scratch {
         let device = OpenOptions::new().read(true).write(true).open("/dev/full");
         Scratch(Rc::new(device.expect("Linux has it")))
     }
 
-    /// Writes all of `bytes` at `offset` and gives them back. Not synced.
+    /// Writes all of `bytes` at `offset` and returns the buffer. Does not sync.
     ///
     /// # Errors
     /// As pwrite(2). Any part may have been written.
@@ -87,7 +87,7 @@ impl Scratch {
     /// Reads `length` bytes at `offset`.
     ///
     /// # Errors
-    /// As pread(2); `UnexpectedEof` where there are fewer.
+    /// As pread(2); `UnexpectedEof` if the file is too short.
     pub async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let ring = Ring::current().ok_or_else(|| io::Error::other("this core has no ring"))?;
         let (mut bytes, mut done) = (vec![0; length], 0);

@@ -1,4 +1,4 @@
-//! Sockets: making, setting, closing. The traffic on them is the ring's.
+//! Creates, configures and closes sockets. Their I/O goes through the ring.
 
 use std::fs;
 use std::io;
@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, SockRef, TcpKeepalive, Type};
 
-/// The kernel closes a killed process' sockets some time after its end, those on a ring last: a
-/// restart waits for so long until its port is free.
+/// How long a restarting node waits for its port. The kernel closes a killed process' sockets with a delay, especially
+/// those in use by a ring.
 pub const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -62,12 +62,12 @@ fn reusable(address: SocketAddr) -> io::Result<socket2::Socket> {
 /// The id of the group with this name.
 ///
 /// # Errors
-/// `NotFound` where there is none; as getgrnam_r(3).
+/// `NotFound` if there is no such group; as getgrnam_r(3).
 pub fn group_id(name: &str) -> io::Result<u32> {
     let name = std::ffi::CString::new(name)?;
-    // It has to hold the names of all members.
+    // The buffer must hold the names of all group members.
     let mut buffer: Vec<libc::c_char> = vec![0; 1 << 20];
-    // SAFETY: zeros are a value of it.
+    // SAFETY: all zeros is a valid `libc::group`.
     let mut group: libc::group = unsafe { std::mem::zeroed() };
     let mut found = std::ptr::null_mut();
     let (bytes, length) = (buffer.as_mut_ptr(), buffer.len());
@@ -79,11 +79,10 @@ pub fn group_id(name: &str) -> io::Result<u32> {
     }
 }
 
-/// Listens on a Unix socket with this path, whose permissions and group it sets where they are given. What a server that
-/// ended left there is removed.
+/// Listens on a Unix socket at `path`, and sets its permissions and group if given. Removes a stale socket file first.
 ///
 /// # Errors
-/// As bind(2), listen(2), chown(2) and chmod(2); `AddrInUse` where somebody listens there.
+/// As bind(2), listen(2), chown(2) and chmod(2); `AddrInUse` if another server listens there.
 pub fn listen_unix(
     path: &str,
     permissions: Option<u32>,
@@ -103,7 +102,7 @@ pub fn listen_unix(
     let too_long = || io::Error::new(io::ErrorKind::InvalidInput, "the path is too long");
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&address.ok_or_else(too_long)?)?;
-    // Before anybody can connect.
+    // Set before `listen`, so that no client can connect earlier.
     if group.is_some() {
         std::os::unix::fs::chown(path, None, group)?;
     }
@@ -114,9 +113,8 @@ pub fn listen_unix(
     Ok(socket.into())
 }
 
-/// Whether nobody listens on `address`, this process' own listeners excepted: SO_REUSEPORT would
-/// let a second server of the same user share the port unnoticed. Blocks for up to
-/// [`PORT_RELEASE_TIMEOUT`] where somebody does.
+/// Checks that nothing listens on `address`, before this process does: SO_REUSEPORT would let a second server of the
+/// same user share the port unnoticed. Retries for up to [`PORT_RELEASE_TIMEOUT`] while the port is in use.
 ///
 /// # Errors
 /// `AddrInUse`, or as bind(2).
@@ -147,12 +145,12 @@ fn probe_socket(address: SocketAddr) -> io::Result<socket2::Socket> {
 pub struct Socket(TcpStream);
 
 impl Socket {
-    /// Takes an accepted descriptor over and sets it as Redis does: no Nagle, and keep-alive
-    /// probes after `keepalive_s` seconds of silence (0 = none).
+    /// Takes ownership of an accepted descriptor and configures it as Redis does: no Nagle, and keepalive probes after
+    /// `keepalive_s` idle seconds (0 = none).
     pub fn accepted(socket: OwnedFd, keepalive_s: u32) -> Socket {
         let socket = Socket(socket.into());
-        // A client that went away already makes these fail, its first receive will tell; so does a Unix
-        // socket, which has no use for them.
+        // These calls fail if the client has already disconnected, which the first receive reports, and on Unix
+        // sockets, which do not need them.
         let _ = socket.0.set_nodelay(true);
         if keepalive_s > 0 {
             let _ = keep_alive(
@@ -174,24 +172,24 @@ impl Socket {
         self.0.local_addr().ok()
     }
 
-    /// Sends a last word as far as it goes without waiting.
+    /// Sends a final message, best effort and without blocking.
     pub fn send_last(&self, bytes: &[u8]) {
         let _ = self.0.set_nonblocking(true);
         let _ = std::io::Write::write(&mut &self.0, bytes);
     }
 
-    /// Says that nothing more will be sent. What the client sends can still be received.
+    /// Half-closes the connection. The client's data can still be received.
     pub fn shutdown_write(&self) {
         let _ = self.0.shutdown(std::net::Shutdown::Write);
     }
 
-    /// Has the socket reset the connection when it closes, in place of sending what is left: the
-    /// client learns it at once, whatever it is in the midst of.
+    /// Makes closing send a reset and discard unsent data, so that the client notices at once, even while it is
+    /// sending.
     pub fn abort(&self) {
         let _ = SockRef::from(&self.0).set_linger(Some(Duration::ZERO));
     }
 
-    /// Ends both directions: operations under way complete.
+    /// Shuts down both directions, which completes the operations in flight.
     pub fn shutdown(&self) {
         let _ = self.0.shutdown(std::net::Shutdown::Both);
     }
@@ -203,8 +201,8 @@ impl AsRawFd for Socket {
     }
 }
 
-/// Lets the kernel give a TCP connection up when what was sent stays unacknowledged, or unread, for
-/// `timeout`, or when nobody answers its probes for about that long.
+/// Makes the kernel drop a TCP connection when sent data stays unacknowledged or unread for `timeout`, or keepalive
+/// probes go unanswered for about that long.
 ///
 /// # Errors
 /// As setsockopt(2).
@@ -214,7 +212,7 @@ pub fn set_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
 
-/// Sends up to three probes, `interval_s` apart, after `idle_s` of silence.
+/// Sends up to three probes, `interval_s` apart, after `idle_s` without traffic.
 fn keep_alive(socket: &impl AsFd, idle_s: u64, interval_s: u64) -> io::Result<()> {
     let probes = TcpKeepalive::new()
         .with_time(Duration::from_secs(idle_s))

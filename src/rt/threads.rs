@@ -1,5 +1,5 @@
-//! The threads of a node's cores. Each makes its [`Runtime`] before any gets work, so that all can
-//! fall back together.
+//! The threads of a node's cores. Each creates its [`Runtime`] before any gets work, so that all can
+//! fall back to another backend together.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -42,9 +42,9 @@ impl CoreThread {
         })
     }
 
-    /// Has the thread do `work`, and end.
+    /// Makes the thread run `work` and exit.
     pub fn run(self, work: impl FnOnce(Runtime) + Send + 'static) -> JoinHandle<()> {
-        // The thread waits for it.
+        // Cannot fail: the thread is waiting on this channel.
         let _ = self.work.send(Box::new(work));
         self.thread
     }

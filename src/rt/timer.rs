@@ -1,7 +1,7 @@
-//! Timers of a core that has a ring of its own: its main task fires them and sleeps until the next.
+//! Timers of a core that has its own ring: the main task fires them, and sleeps until the next deadline.
 //!
-//! glommio's would do as well; but each wake of its reactor costs ten system calls, and the main
-//! task sleeps in its own ring to be spared them.
+//! glommio's timers would work too, but each wake of its reactor costs ten system calls, which the main task avoids by
+//! sleeping in its own ring.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,19 +15,19 @@ use glommio::timer::Timer;
 use super::ring::Ring;
 use crate::limits::CORE_STALL_MS;
 
-/// Timers that wait, by when they are due; the number tells those of one moment apart.
+/// Pending timers, keyed by deadline and a sequence number that breaks ties.
 #[derive(Default)]
 struct Timers {
     pending: BTreeMap<(Instant, u64), Waker>,
     next_number: u64,
 }
 
-/// Time in which a timer was due for longer than a busy core needs to serve it.
+/// Total time that the core was stalled: a timer was overdue by more than load explains.
 #[derive(Clone, Copy)]
 struct StallTime {
-    /// Until timers were served last.
+    /// The total when timers were last fired.
     at_last_fire: Duration,
-    /// The most that was told of: a late timer may be dropped before it is served.
+    /// The highest total reported. Stored because an overdue timer may be dropped before it fires.
     reported: Duration,
 }
 
@@ -43,10 +43,10 @@ thread_local! {
     static STALL_TIME: Cell<StallTime> = const { Cell::new(StallTime::ZERO) };
 }
 
-/// Resolves once its duration has passed since it was made.
+/// Resolves once its duration has elapsed since its creation.
 pub enum Sleep {
     Core(CoreTimer),
-    /// On a glommio executor without a ring nobody fires our own.
+    /// For a glommio executor without a ring, where no main task fires a `CoreTimer`.
     Glommio(Timer),
 }
 
@@ -99,14 +99,14 @@ impl Drop for CoreTimer {
     fn drop(&mut self) {
         if let Some(number) = self.number {
             let key = (self.due, number);
-            // A thread that ends has dropped them before.
+            // On thread exit, `TIMERS` may already be destroyed.
             let removed = TIMERS.try_with(|timers| timers.borrow_mut().pending.remove(&key));
             drop(removed);
         }
     }
 }
 
-/// Wakes whom it is time for.
+/// Wakes the tasks whose timers are due.
 pub(super) fn fire() {
     if TIMERS.with_borrow(|timers| timers.pending.is_empty()) {
         return;
@@ -127,8 +127,8 @@ pub(super) fn fire() {
     }
 }
 
-/// How much time this core has missed until `now`, see [`Moment`](super::Moment). Never falls, and
-/// grows no faster than time passes.
+/// Total time that this core was stalled until `now`, see [`Moment`](super::Moment). Monotonic, and grows no faster
+/// than real time.
 pub(super) fn stall_time(now: Instant) -> Duration {
     let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0));
     let late = first.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
@@ -145,7 +145,7 @@ pub(super) fn stall_time(now: Instant) -> Duration {
     reported
 }
 
-/// How long until the next one is due; zero where it is.
+/// Time until the next timer is due; zero if it is overdue.
 pub(super) fn until_next() -> Option<Duration> {
     let first = TIMERS.with_borrow(|timers| Some(timers.pending.first_key_value()?.0.0))?;
     Some(first.saturating_duration_since(Instant::now()))

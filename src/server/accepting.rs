@@ -1,4 +1,4 @@
-//! How a connection begins: who is taken, and who is only told why not.
+//! Accepts connections, or rejects them with an error reply.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,21 +19,21 @@ use super::handoff::Handoff;
 use super::listener::ListenerKind;
 use super::transport::Transport;
 
-/// What a client from elsewhere is told in protected mode.
+/// The reply to a remote client in protected mode.
 const DENIED: &[u8] =
     b"-DENIED quorate is running in protected mode: only local clients are accepted because the default user \
          has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
          trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
 
-/// What it is told instead while the node cannot know whether there is a password.
+/// Replaces `DENIED` while the node cannot know whether there is a password.
 const NO_USERS: &[u8] =
     b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
 
-/// What a client above `maxclients` is told.
+/// The reply to a client above `maxclients`.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Connections {
-    /// Begins to accept on a listener, unless the server is closing.
+    /// Starts an accept on a listener, unless the server is closing.
     pub(super) fn accept(&mut self, ring: &Ring, token: u64) {
         if let Some(listener) = self.listeners.get(token as usize)
             && !self.closing
@@ -42,7 +42,7 @@ impl Connections {
         }
     }
 
-    /// A listener brought a connection, or failed. Takes those that wait behind it, too.
+    /// Handles an accept completion, and accepts further connections from the backlog.
     pub(super) fn on_accept(
         &mut self,
         ring: &Ring,
@@ -66,7 +66,7 @@ impl Connections {
                 if !self.closing && !std::mem::replace(&mut self.accept_failed, true) {
                     tracing::warn!("accept: {error}; connections wait until descriptors free up");
                 }
-                // At once it would only fail again, as often as the core turns.
+                // Retry on the next tick: an immediate retry would fail again in every iteration.
                 self.accept_retries.push(token);
             }
             _ => {
@@ -76,7 +76,7 @@ impl Connections {
         }
     }
 
-    /// Begins to serve a connection that a listener brought, or hands it to who is to see it first.
+    /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core.
     fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
         let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.descriptor_shares);
         if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
@@ -108,13 +108,13 @@ impl Connections {
         }
     }
 
-    /// Serves those that other threads handed over. Answers whether there were any.
+    /// Registers the connections that other threads handed off. Returns whether there were any.
     #[cold]
     pub(super) fn take_handoffs(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
         let handoffs = self.handoffs.take();
         let any = !handoffs.is_empty();
         for handoff in handoffs {
-            // Who comes too late finds a closed door.
+            // During shutdown, drop the connection.
             if self.closing {
                 continue;
             }
@@ -125,7 +125,7 @@ impl Connections {
         any
     }
 
-    /// Takes what a client sent along with the end of its handshake.
+    /// Processes the requests that arrived together with the end of the TLS handshake.
     fn process_initial_data(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
         let mut scratch = std::mem::take(&mut self.scratch);
         let must_queue = self.must_queue;
@@ -142,7 +142,7 @@ impl Connections {
         self.after_receive(ring, id, true);
     }
 
-    /// Answers what the connection is known by; nothing where it is not kept.
+    /// Registers a new connection and returns its id, or `None` if it was closed at once.
     fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
         let (socket, session, path) = match handoff {
             Handoff::Plain(socket) => (socket, None, None),
@@ -199,7 +199,7 @@ impl Connections {
             (connection.is_rejected, connection.is_client) = (true, false);
             connection.client.out.extend_from_slice(text);
             connection.close_after_replies();
-            // Most clients begin with a request.
+            // Most clients send a request right away.
             connection.may_be_sending = true;
         }
         if connection.is_client {

@@ -1,4 +1,4 @@
-//! How a connection ends: when it is through, or at once for having passed a limit.
+//! Closes connections: gracefully once drained, or at once when they exceed a limit.
 
 use crate::limits::{LINGER_IDLE_MS, LINGER_MS, REJECTED_LINGERING_MAX};
 
@@ -7,7 +7,7 @@ use super::connections::{Connections, id_of};
 use super::events::ConnectionEvent;
 
 impl Connections {
-    /// Brings connections that end a step further, and lets go of those that are through.
+    /// Advances closing connections to their next phase, and removes the finished ones.
     pub(super) fn reap(&mut self, now_ms: u64) {
         for id in std::mem::take(&mut self.to_reap) {
             if let Some(connection) = self.get(id)
@@ -25,7 +25,7 @@ impl Connections {
             let may_linger = !connection.is_killed && (connection.is_rejected || below_limit);
             match connection.phase {
                 Phase::Open => continue,
-                // Looked at again when its replies or its send come.
+                // Checked again when its replies arrive or its send completes.
                 Phase::Draining if !connection.is_drained() => continue,
                 Phase::Draining
                     if connection.may_be_sending && !connection.peer_closed && may_linger =>
@@ -36,7 +36,7 @@ impl Connections {
                     };
                     connection.transport.send_close_notify();
                     connection.transport.socket.shutdown_write();
-                    // Somebody else may have its place: for its client it is closed.
+                    // The client sees it as closed, so it no longer counts towards `maxclients`.
                     let was_client = std::mem::take(&mut connection.is_client);
                     let client = connection.client.session.id;
                     let was_counted = std::mem::replace(&mut connection.is_rejected, true);
@@ -61,7 +61,7 @@ impl Connections {
             }
             connection.phase = Phase::Broken;
             if !connection.transport.is_idle() {
-                // Ends what the kernel holds; its completions bring the connection here again.
+                // Ends the operations in flight; their completions bring the connection here again.
                 connection.transport.socket.shutdown();
                 continue;
             }
@@ -69,7 +69,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection at once. Its client is told by a reset, also in the midst of a send.
+    /// Closes a connection at once with a reset, even during a send.
     pub(super) fn abort(&mut self, id: u64) {
         if let Some(connection) = self.get(id)
             && connection.phase != Phase::Broken
@@ -81,7 +81,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection whose unread replies have passed a limit.
+    /// Closes a connection that exceeds `client-output-buffer-limit`.
     #[cold]
     pub(super) fn abort_for_output_limit(&mut self, id: u64) {
         let Some(connection) = self.get(id) else {
@@ -96,7 +96,7 @@ impl Connections {
         self.abort(id);
     }
 
-    /// Closes a connection of which too many requests wait.
+    /// Closes a connection that exceeds `client-query-buffer-limit`.
     #[cold]
     pub(super) fn abort_for_query_limit(&mut self, id: u64) {
         let Some(connection) = self.get(id) else {
@@ -112,7 +112,7 @@ impl Connections {
         self.abort(id);
     }
 
-    /// Closes the connection that takes most, since all together take too much.
+    /// Closes the connection with the largest buffers, to enforce `maxmemory-clients`.
     #[cold]
     pub(super) fn evict(&mut self) {
         let connections = self

@@ -1,4 +1,4 @@
-//! One connection: what came, the client that asked, its replies, and its end.
+//! One client connection: its input, replies and closing states.
 
 use crate::client::{Client, Flow};
 use crate::clock;
@@ -12,22 +12,22 @@ use super::input::Input;
 use super::requests::{DecodeScratch, Requests};
 use super::transport::{BUFFER_BYTES_RETAINED, Transport};
 
-/// How far a connection is from its end.
+/// The lifecycle state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Requests are taken.
+    /// Accepts requests.
     Open,
-    /// No more are. It closes when those that were taken are answered and that is sent.
+    /// Accepts no more requests, and closes once the pending replies are sent.
     Draining,
-    /// All is sent, and the client was told that nothing more comes. What it still sends is thrown
-    /// away until it closes, so that it can read the last replies; at most until these times.
+    /// All replies are sent and the write side is shut down. Input is discarded, so that the client can read the last
+    /// replies, until it closes or one of these deadlines passes.
     Lingering {
-        /// Unix ms.
+        /// Hard deadline, Unix ms.
         until_ms: u64,
-        /// Later by each part that comes; Unix ms.
+        /// Extended by each receive; Unix ms.
         idle_until_ms: u64,
     },
-    /// Nothing more can be sent: it goes when the kernel has let go of it.
+    /// Nothing more can be sent. The connection is removed once its kernel operations complete.
     Broken,
 }
 
@@ -37,29 +37,29 @@ pub struct Connection {
     pub client: Client,
     pub phase: Phase,
     requests: Requests,
-    /// What of them was not taken.
+    /// Received bytes that were not dispatched yet.
     input: Input,
     /// The client has closed its side: it sends nothing more.
     pub peer_closed: bool,
     /// The client may still be sending when this connection ends.
     pub may_be_sending: bool,
-    /// By another client, or for its silence: there is no last word that it has to read.
+    /// Closed by another client or the idle timeout. It has no final reply to read, so it does not linger.
     pub is_killed: bool,
-    /// A request could not be taken yet.
+    /// The next request could not be dispatched yet.
     pub waiting: bool,
-    /// It is to be taken once a command is answered that may wait for a key.
+    /// The next request waits for the reply to a blocking command.
     pub awaits_unblock: bool,
-    /// On the list of connections that wait.
+    /// Registered as waiting, by `Connections::wait`.
     pub is_queued: bool,
     /// On the list of connections to be written to.
     pub dirty: bool,
     /// Since when the output is above its soft limit; Unix ms.
     pub over_soft_since_ms: Option<u64>,
-    /// Bytes that its core counts of it.
+    /// This connection's share of its core's client memory total.
     pub counted_bytes: usize,
-    /// It is only there to read why it is not served, or not any more.
+    /// Rejected or lingering: open only so that the client can read its final reply.
     pub is_rejected: bool,
-    /// It is one of the clients that `maxclients` is about.
+    /// Counts towards `maxclients`.
     pub is_client: bool,
 }
 
@@ -87,8 +87,8 @@ impl Connection {
         }
     }
 
-    /// Takes bytes that came. `scratch` is what the core decodes with. Where others wait for their
-    /// turn `must_queue`, so does this one.
+    /// Processes received bytes. With `must_queue`, other connections are waiting for the next iteration, and this one
+    /// queues after them.
     #[inline]
     pub fn receive(
         &mut self,
@@ -123,7 +123,7 @@ impl Connection {
         }
     }
 
-    /// Goes on with input that was kept.
+    /// Resumes dispatching the buffered input.
     pub fn resume(&mut self, id: u64, engine: &mut Engine, scratch: &mut DecodeScratch) {
         let mut input = std::mem::take(&mut self.input);
         input.take(|bytes| {
@@ -140,7 +140,7 @@ impl Connection {
         }
     }
 
-    /// Takes the requests in `bytes`. Answers how many bytes are done with.
+    /// Dispatches the requests in `bytes`. Returns the number of bytes consumed.
     #[inline]
     fn dispatch_requests(
         &mut self,
@@ -161,14 +161,14 @@ impl Connection {
         match flow {
             Flow::Continue => {}
             Flow::Wait => self.waiting = true,
-            // Whoever sent this may be sending more.
+            // The client may have pipelined more requests.
             Flow::Close => (self.phase, self.may_be_sending) = (Phase::Draining, true),
         }
         used
     }
 
-    /// Takes over what a thread has made for the client, once the socket has room. Behind the last of it, the
-    /// connection ends.
+    /// Moves the next part of a snapshot or replication stream to the output, once the socket is idle. After a snapshot
+    /// the connection closes, unless replication continues.
     #[cold]
     pub fn pull_stream(&mut self) {
         if self.transport.is_sending() || !self.client.out.is_empty() {
@@ -196,13 +196,13 @@ impl Connection {
         }
     }
 
-    /// Whether it is sent more than replies.
+    /// Whether the client receives a snapshot or replication stream.
     #[inline]
     pub fn is_streaming(&self) -> bool {
         self.client.snapshot.is_some() || self.client.replica.is_some()
     }
 
-    /// Whether it followed, and does no more: it was too slow.
+    /// Whether this is a replica that was dropped for being too slow.
     pub fn is_dropped_replica(&self) -> bool {
         self.client
             .replica
@@ -210,7 +210,7 @@ impl Connection {
             .is_some_and(Replica::is_disconnected)
     }
 
-    /// Takes no more requests: what was taken is answered, then the connection closes.
+    /// Stops accepting requests. The connection closes after the pending replies.
     pub fn close_after_replies(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::Draining;
@@ -219,22 +219,21 @@ impl Connection {
         }
     }
 
-    /// Whether all that came is carried out and answered, or the rest may never be.
+    /// Whether all received requests have their replies sent, or the client is blocked, possibly for ever.
     pub fn is_done(&self) -> bool {
         let has_input =
             self.waiting || !self.input.is_empty() || self.requests.incomplete().is_some();
         self.client.is_blocked() || (!has_input && self.is_drained())
     }
 
-    /// Forgets what was not taken. Who sent that may be sending more.
+    /// Discards the undispatched input. If there was any, the client may be sending more.
     fn drop_input(&mut self) {
         self.may_be_sending |= !self.input.is_empty();
         self.input.clear();
         self.requests.clear();
     }
 
-    /// Nothing more can be sent nor is to be answered: gives the buffers back, but for what the
-    /// kernel still holds.
+    /// Marks the connection as broken and frees its buffers, except those that the kernel still uses.
     pub fn abort(&mut self) {
         self.phase = Phase::Broken;
         self.waiting = false;
@@ -244,21 +243,21 @@ impl Connection {
         (self.client.snapshot, self.client.replica) = (None, None);
     }
 
-    /// The client sends nothing more. What it has asked is answered.
+    /// Handles EOF from the client. Requests received earlier still get replies.
     pub fn on_eof(&mut self) {
         self.peer_closed = true;
         self.close_if_eof();
     }
 
-    /// Once all that came is carried out, nothing follows. As in Redis, what stands behind a pause or a
-    /// WAIT is not: they may last for ever, and nobody may be there any more.
+    /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued after a pause or a WAIT are
+    /// dropped: the wait may never end, and the client may have disconnected.
     fn close_if_eof(&mut self) {
         if self.peer_closed && (!self.waiting || self.client.is_blocked()) {
             self.close_after_replies();
         }
     }
 
-    /// Sends what was written. Answers whether it did: see [`Transport::send`].
+    /// Sends the buffered replies. Returns whether a send was started: see [`Transport::send`].
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64) -> bool {
         self.phase != Phase::Broken
@@ -267,8 +266,7 @@ impl Connection {
                 .send(ring, id, &mut self.client.out, &mut self.client.splices)
     }
 
-    /// For how long the client has asked for nothing, though it is there to ask and nothing kept it
-    /// waiting.
+    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
         let is_waiting = self.client.is_blocked() || self.client.snapshot.is_some();
         match is_waiting || self.client.session.role != Role::Normal {
@@ -277,8 +275,8 @@ impl Connection {
         }
     }
 
-    /// Whether no more should be received for now: requests wait for the node, which will go on by
-    /// itself. Where they wait for the client to read, it may never do so before it has sent all.
+    /// Whether to stop receiving because too many requests wait for the node. False if they wait for the client to read
+    /// its replies: it may not read before it has sent everything.
     pub fn should_pause_input(&self) -> bool {
         self.waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
     }
@@ -288,23 +286,23 @@ impl Connection {
         self.output_bytes() > OUTPUT_BYTES_PAUSE
     }
 
-    /// Bytes of requests that are kept.
+    /// Bytes of buffered requests.
     pub fn input_bytes(&self) -> usize {
         self.input.len()
     }
 
-    /// Bytes of replies that the client has not taken.
+    /// Bytes of unsent replies.
     pub fn output_bytes(&self) -> usize {
         self.client.unsent_bytes() + self.transport.unsent_bytes()
     }
 
-    /// Bytes that the connection takes besides its fixed size: what `maxmemory-clients` is about.
+    /// Memory beyond the connection's fixed size, as counted for `maxmemory-clients`.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.input.capacity() + self.transport.capacity() + self.client.bytes()
     }
 
-    /// Gives back the buffers of a connection that is silent.
+    /// Frees the buffers of an idle connection.
     pub fn release_buffers(&mut self) {
         if self.client.out.is_empty() {
             self.client.out.shrink_to(0);
@@ -313,7 +311,7 @@ impl Connection {
         self.input.shrink_to(0);
     }
 
-    /// Whether everything that will be answered was, and was sent.
+    /// Whether all replies that the client will get were sent.
     pub fn is_drained(&self) -> bool {
         (self.client.is_idle() || self.client.awaits_replicas)
             && self.client.snapshot.is_none()

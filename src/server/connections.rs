@@ -1,4 +1,4 @@
-//! The connections of one core, each in a place of its own, and what is to be done with them.
+//! One core's connection table and its work lists.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::requests::DecodeScratch;
 use super::service::Service;
 use super::shared::{ClientMemory, SharedClients};
 
-/// Connections that one core can hold: their place is part of a 56-bit token.
+/// Maximum connections per core: the table index is part of a 56-bit token.
 pub(super) const CORE_CONNECTIONS_MAX: usize = 1 << 24;
 
 /// The connections of one core, and its listeners.
@@ -26,43 +26,43 @@ pub struct Connections {
     pub(super) entries: Vec<TableEntry>,
     free: Vec<u32>,
     pub(super) count: usize,
-    /// Connections that are sent what a thread makes for them.
+    /// Connections that receive a snapshot or replication stream.
     pub(super) streaming: Vec<u64>,
-    /// Connections that were written to.
+    /// Connections with output to flush.
     pub(super) dirty: Vec<u64>,
-    /// Connections whose next request could not be taken, in the order of their turns.
+    /// Connections whose next request could not be dispatched, in FIFO order.
     pub(super) waiting: Vec<u64>,
-    /// The same where the end of a `CLIENT PAUSE` is waited for.
+    /// Connections that wait for the end of a `CLIENT PAUSE`.
     pub(super) postponed: Vec<u64>,
-    /// Some had a command under way that may wait for a key, and it was answered.
+    /// A connection joined `waiting` because its blocking command got its reply.
     pub(super) has_unblocked: bool,
-    /// What clients waited for who are leaving, or are gone.
+    /// The waits of blocked clients that are closing or closed.
     pub(super) abandoned_waits: Vec<Wait>,
-    /// Some of them wait for nothing but the next turn: who comes now stands behind them.
+    /// Some connections wait only for the next iteration, so new requests must queue after them.
     pub(super) must_queue: bool,
-    /// Connections to be received from again.
+    /// Connections whose receive must be restarted.
     pub(super) to_rearm: Vec<u64>,
-    /// Connections to look at for whether they can go.
+    /// Closing connections for `reap` to check.
     pub(super) to_reap: Vec<u64>,
-    /// Connections that have ended, and for which their core keeps something.
+    /// Closed connections whose state the core has yet to clean up.
     pub(super) closed: Vec<u64>,
-    /// Connections that are only told why they are not served.
+    /// Number of rejected or lingering connections.
     pub(super) rejected: usize,
     pub(super) scratch: DecodeScratch,
     pub(super) limits: Limits,
     /// As of the last accept: the limit of a running process can be changed.
     pub(super) descriptors: DescriptorBudget,
-    /// Whoever connects is served without a password. `None` while the node knows no users.
+    /// Whether the default user needs no password. `None` while the node knows no users.
     pub(super) needs_no_password: Option<bool>,
     pub(super) open: bool,
     pub(super) closing: bool,
-    /// It began to close in this turn.
+    /// Shutdown started in this iteration, so one more must run.
     pub(super) needs_poll: bool,
-    /// Listeners whose accept failed: the next tick begins again.
+    /// Listeners whose accept failed; the next tick retries.
     pub(super) accept_retries: Vec<u64>,
-    /// The last accept failed, and that was said.
+    /// The last accept failed, and the failure was logged.
     pub(super) accept_failed: bool,
-    /// Where the next tick begins to look after connections.
+    /// The table index at which the next tick continues its periodic checks.
     pub(super) check_cursor: usize,
     pub(super) counters: Counters,
     pub(super) memory: ClientMemory,
@@ -76,20 +76,19 @@ pub(super) struct TableEntry {
     pub(super) connection: Option<Box<Connection>>,
 }
 
-/// Number of a connection's place.
+/// The table index in a connection id.
 pub(super) fn index_of(id: u64) -> usize {
     (id & (CORE_CONNECTIONS_MAX as u64 - 1)) as usize
 }
 
-/// What a connection in a place is known by: unlike that of whoever was there before.
+/// A connection's id. The generation distinguishes it from earlier connections at the same index.
 pub(super) fn id_of(index: usize, generation: u32) -> u64 {
     u64::from(generation) << 24 | index as u64
 }
 
 impl Connections {
-    /// The connections of one core, accepted on `listeners` once the node serves, or handed over by
-    /// `handoffs`. `shared` is what
-    /// all cores count together; `service`, where the process is one, is told by all.
+    /// Creates one core's table. Connections come from `listeners`, once the node serves, and from `handoffs`. `shared`
+    /// has the totals of all cores. Every core reports its readiness to `service`, if there is one.
     pub fn new(
         listeners: Vec<Listener>,
         handoffs: HandoffQueue,
@@ -157,7 +156,7 @@ impl Connections {
         }
     }
 
-    /// Gives a connection its place. Answers what it is known by.
+    /// Adds a connection to the table and returns its id.
     pub(super) fn insert(&mut self, connection: Box<Connection>) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.entries.push(TableEntry::default());
@@ -169,7 +168,7 @@ impl Connections {
         id_of(index as usize, entry.generation)
     }
 
-    /// Drops a connection of which the kernel holds nothing.
+    /// Removes a connection that has no kernel operations in flight.
     pub(super) fn remove(&mut self, id: u64) {
         let entry = &mut self.entries[index_of(id)];
         let Some(connection) = entry.connection.take() else {

@@ -6,7 +6,7 @@ use crate::sync::Mutex;
 /// An event of the connection with this `CLIENT ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConnectionEvent {
-    /// It was opened, from this address.
+    /// The client connected from this address.
     Opened(u64, String),
     Closed(u64),
 }
@@ -24,7 +24,7 @@ impl ConnectionEvents {
         }
     }
 
-    /// Takes all of it.
+    /// Takes the buffered events and the overflow count.
     pub fn take(&self) -> (Vec<ConnectionEvent>, u64) {
         let mut events = self.0.lock();
         std::mem::take(&mut *events)

@@ -1,4 +1,4 @@
-//! What the core's main task and the engine ask of connections.
+//! Implements the traits through which the event loop and the engine access connections.
 
 use std::os::fd::AsRawFd;
 
@@ -17,7 +17,7 @@ use super::connections::{Connections, id_of, index_of};
 use super::limits::Limits;
 use super::listener::ListenerKind;
 
-/// Ticks in which every connection is looked after once: a second.
+/// Ticks in which every connection is checked once: one second.
 const TICKS_PER_SWEEP: usize = 10;
 
 impl Clients for Connections {
@@ -40,7 +40,7 @@ impl Clients for Connections {
 
     fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
         for id in self.ids() {
-            // The others are gone for their clients: only the kernel still has to let go.
+            // Skip connections that their clients already see as closed.
             if let Some(connection) = self.get(id)
                 && matches!(connection.phase, Phase::Open | Phase::Draining)
                 && !connection.is_rejected
@@ -65,7 +65,7 @@ impl Clients for Connections {
         if let Some(connection) = self.get(id) {
             connection.close_after_replies();
             connection.is_killed = true;
-            // Nothing more of the data is for who may not have it any longer.
+            // Stop streaming data at once: the client may have lost its access.
             (connection.client.snapshot, connection.client.replica) = (None, None);
             self.to_reap.push(id);
             self.mark_dirty(id);
@@ -111,7 +111,7 @@ impl Clients for Connections {
 }
 
 impl Connections {
-    /// Idle time, unread replies, buffers of a connection.
+    /// Enforces the idle timeout and the output limits, and frees idle buffers.
     fn check_connection(&mut self, id: u64, now_ms: u64) {
         let (output_limits, timeout_ms) = (self.limits.output, self.limits.timeout_s * 1000);
         let Some(connection) = self.get(id) else {
@@ -139,13 +139,13 @@ impl Connections {
             connection.is_killed = true;
             self.to_reap.push(id);
         } else if idle_ms > BUFFER_IDLE_MS || connection.client.session.role != Role::Normal {
-            // What listens may be sent nothing for hours, or need them again at once.
+            // Subscribers have no idle time to go by: their next message may come at once or in hours.
             connection.release_buffers();
             self.mark_dirty(id);
         }
     }
 
-    /// Counts what a connection takes now.
+    /// Updates the memory accounting of a connection.
     #[inline]
     pub(super) fn account_memory(&mut self, id: u64) {
         if let Some(connection) = self.get(id) {
@@ -221,7 +221,7 @@ impl Front for Connections {
             if !connection.send(ring, id) {
                 let limit = output_limits.of(&connection.client.session);
                 if limit.is_exceeded(connection.output_bytes()) {
-                    // At once: until the next tick far more could pile up behind what is being sent.
+                    // Close now: far more output could pile up before the next tick.
                     self.abort_for_output_limit(id);
                 } else if connection.phase != Phase::Open {
                     self.to_reap.push(id);
@@ -233,7 +233,7 @@ impl Front for Connections {
             self.account_memory(id);
         }
         dirty.clear();
-        // Whoever was closed just now is looked at once more.
+        // Connections that were just closed stay dirty for the next flush.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
         let bytes_max = self.limits.memory_bytes_max;
@@ -274,7 +274,7 @@ impl Front for Connections {
     }
 
     fn close(&mut self, ring: &Ring, is_graceful: bool) {
-        // What the kernel has brought by now is seen with the next turn.
+        // One more iteration picks up the requests that the kernel has already received.
         self.needs_poll = !self.closing;
         if !self.closing {
             self.closing = true;

@@ -12,10 +12,10 @@ use crate::tls::Session;
 
 /// A connection that no core serves yet.
 pub enum Handoff {
-    /// By a port without TLS.
+    /// From a port without TLS.
     Plain(OwnedFd),
     Tls(TcpStream, Box<Session>),
-    /// By the Unix socket with this path.
+    /// From the Unix socket with this path.
     Unix(OwnedFd, Arc<str>),
 }
 
@@ -31,14 +31,14 @@ struct QueueInner {
 }
 
 impl HandoffQueue {
-    /// How to wake the core. Once; what came before is seen when the core wakes by itself.
+    /// Sets the core's doorbell. Call once; earlier handoffs are seen when the core next wakes.
     pub fn connect(&self, doorbell: Doorbell) {
         // There is one core, and so one doorbell.
         let _ = self.0.doorbell.set(doorbell);
     }
 
-    /// Has the core serve the other end of a socket of this process, from any thread. `name` stands for its
-    /// address.
+    /// Makes the core serve one end of an in-process socket pair. Callable from any thread. `name` is shown as the
+    /// client's address.
     pub fn push_unix(&self, socket: OwnedFd, name: &str) {
         self.push(Handoff::Unix(socket, name.into()));
     }
@@ -57,7 +57,7 @@ impl HandoffQueue {
         self.0.has_any.load(Ordering::Acquire)
     }
 
-    /// Takes all that wait.
+    /// Drains the queue.
     pub(super) fn take(&self) -> Vec<Handoff> {
         self.0.has_any.store(false, Ordering::Release);
         std::mem::take(&mut *self.0.queue.lock())

@@ -1,26 +1,25 @@
-//! What came of a connection and was not taken yet.
+//! A connection's query buffer: bytes received but not yet dispatched.
 
 use std::collections::VecDeque;
 
 use crate::resp::Decoder;
 
-/// Bytes of one block of requests that wait: small enough to be copied in no time, large enough
-/// that a gigabyte of them makes a short list.
+/// Size of an overflow block: small enough to copy quickly, large enough that a gigabyte makes a short list.
 const BLOCK_BYTES: usize = 1024 * 1024;
 
-/// Bytes of requests, in order. The request at the front lies in one piece; what piles up behind it
-/// while a connection waits lies in blocks, so that no amount of it is ever moved as a whole.
+/// Request bytes, in order. The first request is contiguous. Bytes that pile up after it while the connection waits are
+/// stored in blocks, so that a large backlog is never moved all at once.
 #[derive(Default)]
 pub struct Input {
     front: Vec<u8>,
-    /// Bytes of `front` that are done with.
+    /// Bytes of `front` already consumed.
     used: usize,
     overflow: VecDeque<Vec<u8>>,
     overflow_bytes: usize,
 }
 
 impl Input {
-    /// Bytes that were not taken.
+    /// Bytes not yet consumed.
     #[inline]
     pub fn len(&self) -> usize {
         self.front.len() - self.used + self.overflow_bytes
@@ -37,8 +36,8 @@ impl Input {
         self.front.capacity() + self.overflow.len() * BLOCK_BYTES
     }
 
-    /// Adds what came. Where the connection `waits`, nobody looks at it before it goes on; else it
-    /// belongs to the request at the front. O(bytes).
+    /// Appends received bytes. If the connection `waits`, they may go to an overflow block; otherwise they continue the
+    /// first request. O(bytes).
     pub fn push(&mut self, bytes: &[u8], waits: bool) {
         if self.overflow.is_empty() && (!waits || self.front.len() + bytes.len() <= BLOCK_BYTES) {
             return self.front.extend_from_slice(bytes);
@@ -56,8 +55,8 @@ impl Input {
         }
     }
 
-    /// Makes room at once for the rest of the argument that `decoder` is in the midst of: a large
-    /// one would be copied again and again as it grows.
+    /// Reserves capacity for the rest of the argument that `decoder` is reading, so that a large one is not copied
+    /// repeatedly as it grows.
     pub fn reserve_for(&mut self, decoder: &Decoder) {
         let wanted = decoder.missing_bytes(self.front.len() - self.used);
         if wanted > self.front.capacity() - self.front.len() {
@@ -65,9 +64,8 @@ impl Input {
         }
     }
 
-    /// Has `process` look at the bytes in one piece, from the request at the front on, until it wants
-    /// no more of them or asks for what is not there. It answers how many it is done with, and
-    /// whether it goes on.
+    /// Passes contiguous input to `process`, from the first request on, until it stops or the input runs out. `process`
+    /// returns the bytes consumed and whether it wants more.
     pub fn take(&mut self, mut process: impl FnMut(&[u8]) -> (usize, bool)) {
         loop {
             let (used, wants_more) = process(&self.front[self.used..]);
@@ -80,14 +78,14 @@ impl Input {
                 break;
             }
         }
-        // What is done with goes before it is more than what is left.
+        // Compact once more than half of the buffer is consumed.
         if self.used > self.front.len() / 2 {
             self.front.drain(..self.used);
             self.used = 0;
         }
     }
 
-    /// Brings the next block to the front. False where there is none.
+    /// Moves the next overflow block to the front. Returns false if there is none.
     fn pull(&mut self) -> bool {
         let Some(block) = self.overflow.pop_front() else {
             return false;
@@ -103,7 +101,7 @@ impl Input {
         true
     }
 
-    /// Gives back what an empty buffer holds beyond `bytes`.
+    /// Shrinks an empty buffer to a capacity of `bytes`.
     #[inline]
     pub fn shrink_to(&mut self, bytes: usize) {
         if self.front.is_empty() && self.front.capacity() > bytes {
@@ -111,7 +109,6 @@ impl Input {
         }
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         *self = Input::default();
     }
@@ -121,8 +118,7 @@ impl Input {
 mod tests {
     use super::*;
 
-    /// Whatever comes while the connection waits or not, and however much is taken at a time, the
-    /// bytes are seen once and in order, the rest of the last look before what is new.
+    /// Bytes are consumed once and in order, for any mix of push sizes, waiting and partial consumption.
     #[test]
     fn bytes_are_seen_in_order() {
         let bytes: Vec<u8> = (0..5 * BLOCK_BYTES)
@@ -139,7 +135,7 @@ mod tests {
                 if round % 3 == 2 || received == bytes.len() {
                     input.take(|front| {
                         assert!(front == &bytes[seen..seen + front.len()]);
-                        // A request that has not come whole is left.
+                        // Leave an incomplete request unconsumed.
                         let used = front.len() - front.len() % 1000;
                         let used = if received == bytes.len() {
                             front.len()

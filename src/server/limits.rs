@@ -1,14 +1,13 @@
-//! What bounds connections, as the settings have it.
+//! Connection limits, derived from the configuration.
 
 use crate::config::{Config, OutputLimit};
 use crate::rt::{self, memory};
 use crate::session::{Role, Session};
 
-/// What a connection may leave unread.
+/// `client-output-buffer-limit`, by client class.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OutputBufferLimits {
     normal: OutputLimit,
-    /// Of one that listens to channels.
     pubsub: OutputLimit,
 }
 
@@ -18,33 +17,31 @@ impl OutputBufferLimits {
         match session.role {
             Role::Subscriber => self.pubsub,
             Role::Normal | Role::Monitor => self.normal,
-            // Its own limit holds for what waits for it, which is not here.
+            // A replica's stream is buffered elsewhere, under its own limit.
             Role::Replica => OutputLimit::default(),
         }
     }
 }
 
-/// What bounds connections.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Of all cores together.
+    /// `maxclients`, over all cores.
     pub clients_max: usize,
-    /// Descriptors that are left to HTTP and to TLS handshakes.
+    /// Descriptors reserved for HTTP and TLS handshakes.
     pub descriptor_shares: usize,
-    /// Seconds of silence after which a connection is closed; 0 = never.
+    /// Idle timeout; 0 = none.
     pub timeout_s: u64,
     pub keepalive_s: u32,
     pub output: OutputBufferLimits,
-    /// Bytes of requests that may be kept.
+    /// `client-query-buffer-limit`.
     pub query_bytes_max: usize,
-    /// Bytes that the connections of all cores may take together; 0 = no bound.
+    /// `maxmemory-clients`, over all cores; 0 = unlimited.
     pub memory_bytes_max: usize,
     /// Whether only this machine's clients are served (`protected-mode`).
     pub protected: bool,
 }
 
 impl Limits {
-    /// The limits that the settings ask for.
     pub fn of(config: &Config) -> Limits {
         let output = config.output_limits();
         Limits {

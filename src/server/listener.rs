@@ -1,4 +1,4 @@
-//! One socket where clients connect, and what becomes of whom it brings.
+//! A listening socket for clients: plain TCP, TLS or Unix.
 
 use std::fs;
 use std::io;
@@ -11,17 +11,16 @@ use crate::tls::Handshakes;
 
 use super::handoff::HandoffQueue;
 
-/// A socket that listens.
 pub struct Listener {
     socket: OwnedFd,
     pub(super) kind: ListenerKind,
 }
 
-/// What becomes of its connections.
+/// How a listener's connections reach the core that serves them.
 pub(super) enum ListenerKind {
     /// The core that accepts them serves them.
     Plain,
-    /// So it does once they have a handshake behind them.
+    /// Like `Plain`, after a handshake on the TLS thread.
     Tls(Handshakes),
     Unix(UnixAcceptor),
 }
@@ -43,7 +42,7 @@ pub(super) struct UnixAcceptor {
 }
 
 impl UnixAcceptor {
-    /// Whose turn it is to serve a connection, and the socket's path.
+    /// The next core's queue, round-robin, and the socket's path.
     pub fn next(&mut self) -> (&HandoffQueue, Arc<str>) {
         self.next = (self.next + 1) % self.cores.len();
         (&self.cores[self.next], self.path.clone())
@@ -52,7 +51,7 @@ impl UnixAcceptor {
 
 impl Drop for UnixAcceptor {
     fn drop(&mut self) {
-        // Somebody may have removed it already.
+        // The file may have been removed already.
         let _ = fs::remove_file(Path::new(&*self.path));
     }
 }

@@ -1,4 +1,4 @@
-//! Where clients connect: what the settings name, and the sockets that each core has there.
+//! Resolves the configured client addresses, and opens each core's listeners on them.
 
 use std::fmt;
 use std::io;
@@ -12,10 +12,9 @@ use crate::tls::{Handshakes, Settings};
 use super::handoff::HandoffQueue;
 use super::listener::Listener;
 
-/// Where a node's clients connect.
+/// The addresses on which a node accepts clients.
 pub struct Listening {
     addresses: Vec<SocketAddr>,
-    /// Where they encrypt.
     tls_addresses: Vec<SocketAddr>,
     handshakes: Option<Handshakes>,
     /// The path of a Unix socket, and its permissions.
@@ -26,10 +25,10 @@ pub struct Listening {
 }
 
 impl Listening {
-    /// What `bind`, `port`, `tls-port` and `unixsocket` name and this machine has, where nobody listens yet.
+    /// Resolves `bind`, `port`, `tls-port` and `unixsocket`, and checks that the TCP addresses are free.
     ///
     /// # Errors
-    /// What cannot be had, and what to do.
+    /// If an address, the TLS setup or the socket's group is unusable.
     pub fn of(config: &Config) -> Result<Listening, Fatal> {
         let resolve = |port: u16| match port {
             0 => Ok(Vec::new()),
@@ -54,11 +53,11 @@ impl Listening {
         })
     }
 
-    /// One core's listeners: the kernel spreads connections among the cores. The first core that opens has
-    /// the Unix socket, for `cores` that serve clients.
+    /// Opens one core's listeners; the kernel spreads connections among the cores. The first core also opens the Unix
+    /// socket, and distributes its connections to `cores`.
     ///
     /// # Errors
-    /// Which address cannot be had.
+    /// If an address cannot be bound, or the TLS handshake thread cannot start.
     pub fn open(&self, is_first: bool, cores: &[HandoffQueue]) -> Result<Vec<Listener>, Fatal> {
         let open = |address: &SocketAddr| {
             socket::listen(*address, self.backlog).map_err(|error| cannot_listen(*address, &error))
@@ -87,7 +86,7 @@ impl Listening {
         Ok(listeners)
     }
 
-    /// Those who greet clients that encrypt.
+    /// The handle of the TLS handshake thread, if `tls-port` is set.
     pub fn handshakes(&self) -> Option<&Handshakes> {
         self.handshakes.as_ref()
     }
@@ -117,7 +116,7 @@ pub(crate) fn resolve_bind(
 ) -> Result<Vec<SocketAddr>, Fatal> {
     let mut found = Vec::new();
     for host in bind {
-        // As Redis: an address behind `-` may be missing on this machine; `*` is every one.
+        // As in Redis, an address prefixed with `-` is optional, and `*` means all interfaces.
         let (host, optional) = match host.strip_prefix('-') {
             Some(host) => (host, true),
             None => (host.as_str(), false),

@@ -1,24 +1,23 @@
-//! Clients' connections, which speak RESP; and the process around them, as its service manager sees it
-//! (`service.rs`).
+//! RESP client connections, and the process' integration with its service manager (`service.rs`).
 //!
-//! A connection (`connection.rs`) is a socket with what is sent and received on it (`transport.rs`), and
-//! the requests in that (`requests.rs`). The connections of a core (`connections.rs`) begin in
-//! `accepting.rs`, some by way of other threads (`handoff.rs`), live in `traffic.rs` and `waiting.rs`, and end in `closing.rs`.
+//! A connection (`connection.rs`) consists of a socket with its buffers (`transport.rs`) and a request decoder
+//! (`requests.rs`). A core's connections (`connections.rs`) are opened in `accepting.rs`, some through other threads
+//! (`handoff.rs`), served in `traffic.rs` and `waiting.rs`, and closed in `closing.rs`.
 //!
 //! Invariants
-//! - Requests are decoded in the buffer that the kernel wrote them to; only what is left of an
-//!   incomplete one, or of a connection that has to wait, is copied.
-//! - A connection has one send under way at most; what is written meanwhile goes out with the next.
-//! - A connection whose requests wait for the node is not received from. One whose requests wait
-//!   because it does not read its replies is: it may write everything before it reads. Past
-//!   `client-query-buffer-limit` it is closed.
-//! - What all connections take together is bounded by `maxmemory-clients`: the largest goes.
-//! - Commands of one turn take a millisecond or two; who comes later stands in line for the next.
-//! - Whoever is closed learns it soon: by the last reply and the end of the stream, which a client in
-//!   the midst of sending can still read, or by a reset.
-//! - A slot is used again only when the kernel is through with the old connection's operations.
+//! - Requests are decoded in the buffer that the kernel wrote them to. Only an incomplete request, or the input of a
+//!   connection that has to wait, is copied.
+//! - A connection has at most one send in flight; replies written meanwhile go out with the next.
+//! - Receiving pauses while a connection's requests wait for the node. It continues if they wait because the client
+//!   does not read its replies, since a client may write everything before it reads. Past `client-query-buffer-limit`
+//!   the connection is closed.
+//! - `maxmemory-clients` bounds the memory of all connections; above it, the largest is evicted.
+//! - An iteration runs commands for a millisecond or two; later requests queue for the next.
+//! - A client soon notices that it was closed: by a reset, or by the last reply and EOF, which it can read even if it
+//!   is still sending.
+//! - A table entry is reused only after all kernel operations of the old connection have completed.
 //!
-//! Not done here: what TLS says (`tls/`); HTTP, whose threads make calls (`embed`).
+//! Not done here: the TLS protocol (`tls/`), and HTTP, which uses in-process calls (`embed`).
 
 mod accepting;
 mod closing;

@@ -1,4 +1,4 @@
-//! What the bytes of a connection mean: RESP requests, one after the other.
+//! Decodes a connection's input into RESP requests and dispatches them in order.
 
 use std::ops::Range;
 
@@ -8,39 +8,38 @@ use crate::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
 use crate::node::{Engine, Resolved};
 use crate::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
 
-/// What a core decodes requests with; one for all its connections.
+/// Decoding buffers, shared by all connections of a core.
 #[derive(Default)]
 pub struct DecodeScratch {
-    /// For requests that come whole; a connection has its own for one that does not.
+    /// For requests that arrive complete. A connection keeps its own decoder for a partial one.
     decoder: Decoder,
     /// Requests decoded and not dispatched.
     pending: Vec<DecodedRequest>,
     /// Their arguments.
     spans: Vec<Span>,
-    /// Words of the inline commands among `pending`.
+    /// Words of the inline commands in `pending`.
     inline: Vec<u8>,
-    /// Bytes of empty requests behind the last one decoded.
+    /// Bytes of empty requests after the last one decoded.
     trailing: usize,
 }
 
 /// A request decoded and not dispatched.
 struct DecodedRequest {
     spans: Range<usize>,
-    /// Bytes it took, those of empty requests before it included.
+    /// Its length in the input, including empty requests before it.
     bytes: usize,
     inline: bool,
     resolved: Resolved,
 }
 
 impl DecodeScratch {
-    /// Notes bytes of empty requests that no other request stands behind.
+    /// Records the length of the trailing empty requests.
     fn finish(&mut self, skipped: usize) {
         self.trailing = skipped;
     }
 }
 
-/// What is wrong with a request that is not complete: nobody keeps much for somebody who has not given a
-/// password.
+/// Rejects a partial request that announces more than an unauthenticated client may have buffered.
 fn check_unauthenticated_limits(
     decoder: &Decoder,
     client: &Client,
@@ -62,24 +61,23 @@ fn check_unauthenticated_limits(
 /// The requests of one connection.
 #[derive(Default)]
 pub struct Requests {
-    /// State of an incomplete one.
+    /// The decoder state of a partial request.
     decoder: Option<Box<Decoder>>,
 }
 
 impl Requests {
-    /// The state of a request that has not come whole.
+    /// The decoder of a partially received request, if any.
     pub fn incomplete(&self) -> Option<&Decoder> {
         self.decoder.as_deref()
     }
 
-    /// Forgets a request that has not come whole.
+    /// Discards a partially received request.
     pub fn clear(&mut self) {
         self.decoder = None;
     }
 
-    /// Decodes and dispatches the requests in `bytes`, while no more than `output_max` bytes of
-    /// replies wait. Answers how many bytes are done with, and whether the next request has to come
-    /// again, or the connection is to be closed.
+    /// Decodes and dispatches the requests in `bytes`, while at most `output_max` bytes of replies are buffered.
+    /// Returns the bytes consumed, and whether to continue, retry the next request later, or close the connection.
     #[inline]
     pub fn dispatch(
         &mut self,
@@ -115,7 +113,7 @@ impl Requests {
                 match flow {
                     Flow::Continue => {}
                     Flow::Wait => {
-                        // Decoding begins again with this request.
+                        // Decoding restarts at this request.
                         self.decoder = None;
                         return (offset + consumed, Flow::Wait);
                     }
@@ -137,8 +135,8 @@ impl Requests {
         (offset, Flow::Continue)
     }
 
-    /// Decodes the next few requests and has their commands found and their memory asked for.
-    /// Answers whether there may be more; an error stands behind what was decoded.
+    /// Decodes the next few requests and resolves their commands, for prefetching. Returns whether there may be more.
+    /// An error applies after the requests that were decoded.
     #[inline]
     fn decode_ahead(
         &mut self,
@@ -152,13 +150,13 @@ impl Requests {
         scratch.inline.clear();
         let mut partial = self.decoder.take();
         let mut offset = 0;
-        // Bytes of empty requests (`\r\n`), which count for the one behind them.
+        // Bytes of empty requests (`\r\n`), which count towards the next request.
         let mut skipped = 0;
         while scratch.pending.len() < PREFETCH_BATCH && offset < bytes.len() {
             let decoder = partial.as_deref_mut().unwrap_or(&mut scratch.decoder);
             let rest = &bytes[offset..];
             let decoded = decoder.decode(rest).inspect_err(|_| {
-                // It may be the core's own: the next connection begins anew.
+                // This may be the core's shared decoder: reset it for the next connection.
                 *decoder = Decoder::default();
             })?;
             let (used, inline) = match decoded {
@@ -187,8 +185,8 @@ impl Requests {
                 continue;
             }
             let start = scratch.spans.len();
-            // Spans count from the start of the request, and an empty one before it belongs to it; those
-            // of inline words from the first of the turn's.
+            // Spans are relative to the start of the request, including empty requests before it. Those of inline
+            // commands are relative to `scratch.inline`.
             let shift = if inline {
                 scratch.inline.len()
             } else {

@@ -1,5 +1,4 @@
-//! The process as its service manager sees it: in the background or not, a file with its id, and
-//! word of when it serves and when it stops.
+//! Service manager integration: daemonizing, the pid file, and systemd's ready and stopping notifications.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -14,29 +13,28 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Fatal;
 
-/// How long systemd may take to read a datagram: it is told by a core that has clients to serve.
+/// Write timeout for systemd notifications, which are sent by a core that also serves clients.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is told whom. Its pid file goes with it.
+/// Reports the node's state to its service manager. Dropping it removes the pid file.
 pub struct Service {
     pid_file: Option<PathBuf>,
     has_pid_file: AtomicBool,
     systemd: Option<UnixDatagram>,
-    /// The process that was started, where this one went to the background.
+    /// The readiness pipe to the parent process, after daemonizing.
     parent: Mutex<Option<File>>,
-    /// Steps until the node serves.
+    /// Remaining calls of `step` until the node is ready.
     steps: AtomicUsize,
     stopping: AtomicBool,
 }
 
 impl Service {
-    /// Goes to the background where `config` says so. The process that was started waits there
-    /// until this one serves, shows what it says meanwhile, and ends as it does: a start that fails
-    /// is seen. No other thread may exist yet. The node serves after `steps` calls of
-    /// [`Service::step`].
+    /// Daemonizes if `config` says so. The parent waits until the child is ready, or fails with it, and the child keeps
+    /// the terminal until then, so a failed start is visible. No other thread may exist yet. The node is ready after
+    /// `steps` calls of [`Service::step`].
     ///
     /// # Errors
-    /// Where there can be no second process.
+    /// If the process cannot fork.
     pub fn begin(config: &Config, steps: usize) -> Result<Service, Fatal> {
         let parent = if config.daemonize() {
             let failed = |error| Fatal::Setup(format!("cannot daemonize: {error}"));
@@ -61,18 +59,18 @@ impl Service {
         })
     }
 
-    /// Writes the pid file. Once no other node can be what an older one names.
+    /// Writes the pid file. Call it only once an existing file cannot belong to another running node.
     pub fn write_pid_file(&self) {
         if let Some(path) = &self.pid_file {
             match fs::write(path, format!("{}\n", std::process::id())) {
                 Ok(()) => self.has_pid_file.store(true, Ordering::Relaxed),
-                // As Redis: its stock file names a place that only root may write to.
+                // Not fatal, as in Redis, whose default configuration names a path that only root may write.
                 Err(error) => tracing::warn!("cannot write pidfile {}: {error}", path.display()),
             }
         }
     }
 
-    /// One step towards serving is done. With the last one, whoever waits is told.
+    /// Completes one startup step. The last one notifies systemd and the parent process.
     pub fn step(&self) {
         if self.steps.fetch_sub(1, Ordering::AcqRel) != 1 {
             return;
@@ -81,12 +79,12 @@ impl Service {
         let parent = self.parent.lock().ok().and_then(|mut parent| parent.take());
         if let Some(mut parent) = parent {
             detach_stdio();
-            // It may have been killed meanwhile.
+            // The parent may have been killed meanwhile.
             let _ = parent.write_all(&[0]);
         }
     }
 
-    /// The node stops.
+    /// Notifies systemd that the node is stopping.
     pub fn stopping(&self) {
         if !self.stopping.swap(true, Ordering::Relaxed) {
             self.notify("STOPPING=1\n");
@@ -107,13 +105,13 @@ impl Drop for Service {
         if let Some(path) = &self.pid_file
             && self.has_pid_file.load(Ordering::Relaxed)
         {
-            // Somebody may have removed it already.
+            // The file may have been removed already.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// The socket on which systemd hears of a service's state (`sd_notify(3)`).
+/// Connects to systemd's notification socket (`sd_notify(3)`).
 fn notify_socket() -> io::Result<UnixDatagram> {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else {
         let message = "NOTIFY_SOCKET is not set; is this process a systemd service?";
@@ -129,8 +127,8 @@ fn notify_socket() -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// Leaves this process as a new one without a terminal, which answers with a pipe: a byte in it
-/// says that it serves. The old one waits for that, or for the new one's end.
+/// Forks into a new session. The child returns a pipe, to which it writes one byte when it is ready. The parent waits
+/// for that byte or for the child's exit, and exits.
 fn daemonize() -> io::Result<File> {
     let mut ends = [0; 2];
     // SAFETY: pipe2 fills the two descriptors, which are owned at once.
@@ -162,13 +160,13 @@ fn daemonize() -> io::Result<File> {
     }
 }
 
-/// Lets go of the terminal, or of what else the process was started with.
+/// Redirects stdin, stdout and stderr to `/dev/null`.
 fn detach_stdio() {
     let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") else {
         return;
     };
     for fd in 0..=2 {
-        // SAFETY: plain calls on descriptors that are open; the standard ones belong to nobody.
+        // SAFETY: both descriptors are open, and no Rust value owns the standard ones.
         unsafe { libc::dup2(null.as_raw_fd(), fd) };
     }
 }

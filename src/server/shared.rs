@@ -1,5 +1,5 @@
-//! What the clients of all cores count together: their numbers, how many are connected, and what
-//! memory their connections take; and who watches them come and go.
+//! Client state shared by all cores: id allocation, the client count, total buffer memory, and subscribers to
+//! connection events.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,7 +15,7 @@ pub struct SharedClients(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// The last number that a client got.
+    /// The last client id assigned.
     last_client_id: AtomicU64,
     clients: AtomicUsize,
     bytes: AtomicUsize,
@@ -24,7 +24,7 @@ struct Counts {
 }
 
 impl SharedClients {
-    /// Counts one more client, unless there are `clients_max`.
+    /// Counts one more client. Returns false if `clients_max` is reached.
     pub(super) fn try_add_client(&self, clients_max: usize) -> bool {
         let is_admitted = self.0.clients.fetch_add(1, Ordering::Relaxed) < clients_max;
         if !is_admitted {
@@ -33,7 +33,7 @@ impl SharedClients {
         is_admitted
     }
 
-    /// Connections that come and go from now on, as long as somebody has this.
+    /// Subscribes to connection events for as long as the result lives.
     pub fn watch(&self) -> Arc<ConnectionEvents> {
         let connection_events = Arc::<ConnectionEvents>::default();
         let mut watchers = self.0.watchers.lock();
@@ -42,7 +42,7 @@ impl SharedClients {
         connection_events
     }
 
-    /// Tells those who watch.
+    /// Sends an event to all watchers.
     pub(super) fn notify(&self, event: impl FnOnce() -> ConnectionEvent) {
         if !self.0.is_watched.load(Ordering::Relaxed) {
             return;
@@ -57,7 +57,7 @@ impl SharedClients {
         self.0.is_watched.store(is_watched, Ordering::Relaxed);
     }
 
-    /// A number that no client of this node had before: what `CLIENT ID` tells.
+    /// Allocates a `CLIENT ID` that is unique on this node.
     pub fn next_client_id(&self) -> u64 {
         self.0.last_client_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -71,18 +71,18 @@ impl SharedClients {
 #[derive(Debug, Default)]
 pub(super) struct ClientMemory {
     bytes: usize,
-    /// What of it the others know.
+    /// This core's current contribution to the shared total.
     published_bytes: usize,
 }
 
 impl ClientMemory {
-    /// A connection that counted with `before` bytes counts with `after` now.
+    /// Records that a connection's memory changed from `before` to `after` bytes.
     #[inline]
     pub fn update(&mut self, before: usize, after: usize) {
         self.bytes = self.bytes + after - before;
     }
 
-    /// Bytes that the connections of all cores take, about; where the others were told anew.
+    /// Updates the shared total if this core's usage changed enough, and then returns the approximate total.
     #[inline]
     pub fn publish(&mut self, shared: &SharedClients) -> Option<usize> {
         if self.bytes.abs_diff(self.published_bytes) < CLIENT_MEMORY_SLACK_BYTES {
@@ -90,7 +90,7 @@ impl ClientMemory {
         }
         let (published, bytes) = (self.published_bytes, self.bytes);
         self.published_bytes = bytes;
-        // The sum may wrap on its way, not at its end.
+        // A decrease is added as a wrapped difference; the total itself never wraps.
         let added = bytes.wrapping_sub(published);
         let before = shared.0.bytes.fetch_add(added, Ordering::Relaxed);
         Some(before.wrapping_add(added))

@@ -1,4 +1,4 @@
-//! What comes on connections and what goes, as the ring tells it.
+//! Handles the ring's completions for client sockets.
 
 use std::io;
 
@@ -9,7 +9,6 @@ use super::connection::Phase;
 use super::connections::Connections;
 
 impl Connections {
-    /// A socket's operation ended, or brought something.
     #[inline]
     pub(super) fn on_completion(
         &mut self,
@@ -31,7 +30,7 @@ impl Connections {
         }
     }
 
-    /// Something came, or nothing more will.
+    /// Handles received data, EOF or a receive error.
     fn on_receive(
         &mut self,
         ring: &Ring,
@@ -78,7 +77,7 @@ impl Connections {
                         (None, session) => connection.transport.session = session,
                     }
                 }
-                // For want of buffers, or as it was told: it goes on below.
+                // Out of buffers, cancelled or interrupted: `after_receive` rearms the receive.
                 Err(error)
                     if matches!(
                         error.raw_os_error(),
@@ -94,7 +93,7 @@ impl Connections {
         self.after_receive(ring, id, more);
     }
 
-    /// Sees to a connection that was received from; `more` may come without being asked for.
+    /// Applies backpressure and limits after a receive. `more`: the multishot receive is still armed.
     #[inline]
     pub(super) fn after_receive(&mut self, ring: &Ring, id: u64, more: bool) {
         let query_bytes_max = self.limits.query_bytes_max;
@@ -122,7 +121,7 @@ impl Connections {
         self.mark_dirty(id);
     }
 
-    /// Receives again where that ended and more may come. Answers whether it does anywhere.
+    /// Restarts the stopped receives of connections that may get more input. Returns whether any was restarted.
     pub(super) fn rearm_receives(&mut self, ring: &Ring) -> bool {
         let mut any = false;
         for id in std::mem::take(&mut self.to_rearm) {
@@ -139,7 +138,6 @@ impl Connections {
         any
     }
 
-    /// A send ended.
     fn on_send(&mut self, ring: &Ring, id: u64, result: io::Result<usize>) {
         self.counters.socket_writes += 1;
         self.counters.output_bytes += *result.as_ref().unwrap_or(&0) as u64;

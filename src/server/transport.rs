@@ -1,8 +1,7 @@
-//! What lies between a connection's socket and its requests: bytes from the kernel, and to it.
+//! A connection's socket I/O: send buffers, operations in flight and TLS encryption.
 //!
-//! Without TLS, what is on the wire is what the requests and replies say. With it, the connection's session
-//! opens what a receive brought before [`Connection::receive`](super::connection::Connection::receive) sees
-//! it, and seals here what is sent.
+//! With TLS, the connection's session decrypts received bytes before
+//! [`Connection::receive`](super::connection::Connection::receive) sees them, and replies are encrypted here.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -16,12 +15,12 @@ use crate::tls::Session;
 /// Capacity that an empty buffer keeps while its connection is in use, in bytes.
 pub const BUFFER_BYTES_RETAINED: usize = 256 * 1024;
 
-/// A connection's socket, with what the kernel does on it.
+/// A connection's socket and its operations in flight.
 pub struct Transport {
     pub socket: Socket,
-    /// Where the connection is encrypted.
+    /// `Some` for a TLS connection.
     pub session: Option<Box<Session>>,
-    /// Replies that are sealed piece by piece, and how much of them was.
+    /// Replies to encrypt piece by piece, and how many of their bytes are encrypted.
     plaintext: Vec<u8>,
     encrypted: usize,
     /// Bytes handed to the kernel, and how many of them it took.
@@ -53,14 +52,13 @@ impl Transport {
         self.socket.as_raw_fd()
     }
 
-    /// Receives until there is nothing more, or it is told to stop.
+    /// Starts a multishot receive.
     pub fn receive(&mut self, ring: &Ring, id: u64) {
         self.receive_in_flight = true;
         ring.receive(self.socket.as_raw_fd(), id);
     }
 
-    /// Moves what was written to where it is sent from, and sends it. Answers whether it did: there
-    /// may be nothing, or a send is under way.
+    /// Swaps `out` into the send buffer and starts a send. Returns false if `out` is empty or a send is in flight.
     #[inline]
     pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>, splices: &mut Splices) -> bool {
         if self.send_in_flight || out.is_empty() {
@@ -84,7 +82,7 @@ impl Transport {
         true
     }
 
-    /// Seals the next piece of what is to be sent, and sends it. Answers whether there was one.
+    /// Encrypts and sends the next piece of `plaintext`. Returns whether a send was started.
     fn encrypt_and_send(&mut self, ring: &Ring, id: u64) -> bool {
         let end = (self.encrypted + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
         let Some(session) = self.session.as_mut().filter(|_| self.encrypted < end) else {
@@ -95,7 +93,7 @@ impl Transport {
         let piece = &self.plaintext[self.encrypted..end];
         (self.encrypted, self.sent) = (end, 0);
         if session.encrypt(piece, &mut self.sending).is_err() {
-            // The connection has come to its end: the receive that is under way will say so.
+            // The TLS session has ended. After the shutdown, the receive in flight reports that.
             (self.encrypted, self.sending) = (self.plaintext.len(), Vec::new());
             self.socket.shutdown();
             return false;
@@ -112,16 +110,15 @@ impl Transport {
             // SAFETY: as below, for `splices` and `vectored` too.
             return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
         }
-        // SAFETY: `sending` is not touched while a send is under way, and the connection, boxed, is
+        // SAFETY: `sending` is not touched while a send is in flight, and the connection, boxed, is
         // kept until its completion was seen.
         unsafe { ring.send(self.socket.as_raw_fd(), &self.sending[self.sent..], id) };
     }
 
-    /// A send ended. Where it left something, that is sent, if the connection `may_continue`. Answers
-    /// whether a send is under way.
+    /// Handles a send completion, and sends the remainder if `may_continue`. Returns whether a send is in flight.
     ///
     /// # Errors
-    /// Nothing more can be sent.
+    /// If the send failed: the connection is broken.
     pub fn on_send(
         &mut self,
         ring: &Ring,
@@ -132,7 +129,7 @@ impl Transport {
         self.send_in_flight = false;
         self.sent += result?;
         if !self.splices.is_empty() && self.sent == self.sending.len() + self.splices.bytes() {
-            // The values may have been deleted meanwhile.
+            // Release the spliced values now: their keys may have been deleted meanwhile.
             self.splices.clear();
             self.sent = self.sending.len();
         }
@@ -144,13 +141,12 @@ impl Transport {
         Ok(self.send_in_flight)
     }
 
-    /// Bytes that the client has not taken.
     pub fn unsent_bytes(&self) -> usize {
         self.sending.len() + self.splices.bytes() - self.sent + self.plaintext.len()
             - self.encrypted
     }
 
-    /// Bytes that its buffer takes.
+    /// Memory held by the buffers, in bytes.
     pub fn capacity(&self) -> usize {
         let session = self
             .session
@@ -163,7 +159,7 @@ impl Transport {
         self.send_in_flight
     }
 
-    /// Gives back the buffer of a connection that is silent.
+    /// Frees the buffers of an idle connection.
     pub fn release_buffers(&mut self) {
         if !self.send_in_flight {
             (self.sending, self.sent) = (Vec::new(), 0);
@@ -172,7 +168,7 @@ impl Transport {
         }
     }
 
-    /// What the client sent along with the end of its handshake, and whether it sends nothing more. Once.
+    /// Takes the plaintext that arrived with the end of the TLS handshake, and whether the client has closed.
     pub fn take_initial_data(&mut self) -> (Vec<u8>, bool) {
         let session = self.session.as_mut();
         session.map_or_else(Default::default, |tls| {
@@ -180,22 +176,21 @@ impl Transport {
         })
     }
 
-    /// Says by TLS, where that is there, that all was sent.
+    /// Sends TLS `close_notify`; does nothing without TLS.
     pub fn send_close_notify(&mut self) {
         if let Some(session) = &mut self.session {
             self.socket.send_last(&session.close_notify());
         }
     }
 
-    /// Whether the kernel holds nothing of it.
+    /// Whether no kernel operation is in flight.
     pub fn is_idle(&self) -> bool {
         !self.send_in_flight && !self.receive_in_flight
     }
 }
 
 impl Drop for Transport {
-    /// A buffer that the kernel may still read from outlives the connection. Only a core that
-    /// ends by a defect gets here so.
+    /// Leaks the buffers that the kernel may still read. This happens only when a bug ends the core.
     fn drop(&mut self) {
         if self.send_in_flight {
             std::mem::forget(std::mem::take(&mut self.sending));

@@ -1,6 +1,5 @@
-//! Connections whose next request could not be taken yet: they stand in line for the next turn. Or they
-//! wait for the end of a `CLIENT PAUSE`, or for the reply to a command that may wait for a key, and no turn
-//! looks at them until then.
+//! Connections whose next request could not be dispatched yet. They queue for the next iteration, or are set aside
+//! until a `CLIENT PAUSE` ends or their blocking command gets its reply.
 
 use crate::node::Engine;
 
@@ -8,7 +7,7 @@ use super::connection::Phase;
 use super::connections::Connections;
 
 impl Connections {
-    /// Keeps a connection in mind whose next request could not be taken.
+    /// Registers a connection whose next request could not be dispatched.
     pub(super) fn wait(&mut self, id: u64) {
         match self.get(id) {
             Some(connection) if connection.client.is_postponed => self.postponed.push(id),
@@ -19,15 +18,14 @@ impl Connections {
         }
     }
 
-    /// The command was answered that the next request of a connection waited for.
+    /// Queues a connection again after its blocking command got its reply.
     #[cold]
     pub(super) fn requeue_unblocked(&mut self, id: u64) {
         self.waiting.push(id);
         self.has_unblocked = true;
     }
 
-    /// Takes the requests of those who wait, in their order. Answers whether any went on, or will
-    /// with the next turn.
+    /// Resumes the waiting connections in order. Returns whether any made progress, or will in the next iteration.
     pub(super) fn resume_waiting(&mut self, engine: &mut Engine) -> bool {
         self.requeue_postponed(engine);
         self.has_unblocked = false;
@@ -37,7 +35,7 @@ impl Connections {
         }
         let mut any = false;
         let mut scratch = std::mem::take(&mut self.scratch);
-        // Who got on and still waits stands behind those who did not.
+        // For fairness, connections that made progress and still wait go to the back of the queue.
         let (mut progressed, waiting) = (Vec::new(), std::mem::take(&mut self.waiting));
         for id in waiting {
             let Some(connection) = self.get(id) else {
@@ -73,7 +71,7 @@ impl Connections {
         any | self.must_queue
     }
 
-    /// Once the pause is over, what it held back comes next.
+    /// Queues the postponed connections once the pause is over.
     fn requeue_postponed(&mut self, engine: &Engine) {
         if engine.is_paused() {
             return;

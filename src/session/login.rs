@@ -1,4 +1,4 @@
-//! Who a connection is, and whether its requests are looked at for that.
+//! A connection's authenticated user, and whether its requests need ACL checks.
 
 use std::sync::Arc;
 
@@ -7,20 +7,20 @@ use crate::acl::{DEFAULT, User};
 /// The user of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Login {
-    /// Its user may do everything: no request is looked at.
+    /// The connection may do everything, so ACL checks are skipped.
     is_unrestricted: bool,
-    /// It is this process' own: nobody's rules bind it.
+    /// An in-process caller, to which no ACL applies.
     is_internal: bool,
-    /// It has given a password, or needed none when it came.
+    /// The client has given a password, or needed none when it connected.
     is_authenticated: bool,
-    /// Since when it is its user, Unix ms on the leader's clock.
+    /// When the client logged in, in Unix ms on the leader's clock.
     since_ms: u64,
     /// `None` before its first request.
     user: Option<Arc<User>>,
 }
 
 impl Login {
-    /// That of the process' own calls.
+    /// The login of in-process calls.
     pub fn internal() -> Login {
         Login {
             is_unrestricted: true,
@@ -29,19 +29,19 @@ impl Login {
         }
     }
 
-    /// Whether its requests are let in without a look.
+    /// Whether requests skip ACL checks.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
         self.is_unrestricted
     }
 
-    /// Its user, once it has asked for something.
+    /// The user, or `None` before the first request.
     #[inline]
     pub fn user(&self) -> Option<&Arc<User>> {
         self.user.as_ref()
     }
 
-    /// Its user's name. `None`: it is no user's.
+    /// The user's name. `None` for an in-process caller.
     pub fn name(&self) -> Option<&[u8]> {
         match &self.user {
             Some(user) => Some(user.name()),
@@ -49,37 +49,37 @@ impl Login {
         }
     }
 
-    /// It asks for something for the first time: it is the default user, who may have to say a password.
+    /// Assigns the default user on the first request. That user may still require a password.
     pub fn start_as_default(&mut self, default: &Arc<User>, now_ms: u64) {
         (self.is_authenticated, self.since_ms) = (default.is_open(), now_ms);
         self.update_user(default.clone());
     }
 
-    /// It has given the password of this user.
+    /// Logs in as `user`, whose password the client has given.
     pub fn log_in(&mut self, user: Arc<User>, now_ms: u64) {
         (self.is_authenticated, self.since_ms) = (true, now_ms);
         self.update_user(user);
     }
 
-    /// Whether its user's rules became these before it was let in by older ones: its node has heard of them
-    /// late.
+    /// Whether the client logged in under outdated rules: `user` changed before the login, but this node applied the
+    /// change after it.
     pub fn used_stale_rules(&self, user: &User) -> bool {
         let before = self.user.as_ref().map(|user| user.changed_ms());
         before != Some(user.changed_ms()) && user.changed_ms() < self.since_ms
     }
 
-    /// The rules of its user are these from now on.
+    /// Replaces the user's rules with a newer version.
     pub fn update_user(&mut self, user: Arc<User>) {
         self.is_unrestricted = !self.needs_auth(&user) && user.is_unrestricted();
         self.user = Some(user);
     }
 
-    /// Whether it has to give a password before anything else, where it is this user.
+    /// Whether the client must authenticate before it can run commands as `user`.
     pub fn needs_auth(&self, user: &User) -> bool {
         !self.is_authenticated && !user.is_open()
     }
 
-    /// Back to what it was when the connection was made.
+    /// Restores the state of a new connection.
     pub fn reset(&mut self) {
         *self = match self.is_internal {
             true => Login::internal(),
@@ -109,7 +109,7 @@ mod tests {
         assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT));
         login.start_as_default(&open, 5);
         assert!(login.is_unrestricted());
-        // Whoever is there when a password is set stays, as in Redis.
+        // As in Redis, existing connections stay authenticated when a password is set.
         login.update_user(locked.clone());
         assert!(login.is_unrestricted());
         login.reset();

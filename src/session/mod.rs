@@ -1,7 +1,7 @@
-//! One connection's state, whatever carries it: its user, protocol, database, transaction, levels, names.
+//! One connection's state, independent of its transport: user, protocol, database, transaction, levels and names.
 //!
 //! - It lives on the core that accepted the connection, and no other core sees it.
-//! - Nothing of it is replicated: what a command needs of it travels with the command.
+//! - It is not replicated: a command carries the parts that it needs.
 //!
 //! Not done here: sockets (`server/`), and which commands change it (`node/`).
 
@@ -15,7 +15,7 @@ use crate::resp::Protocol;
 pub use login::Login;
 pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};
 
-/// What is kept of a connection between its commands.
+/// The state of a connection between commands.
 #[derive(Debug, Default)]
 pub struct Session {
     /// `CLIENT ID`: unique in the node, never reused.
@@ -28,22 +28,22 @@ pub struct Session {
     pub library_version: Vec<u8>,
     pub address: String,
     pub local_address: String,
-    /// It came by the Unix socket.
+    /// The client connected through the Unix socket.
     pub is_local: bool,
     /// Unix time in ms.
     pub connected_at_ms: u64,
     pub last_active_ms: u64,
     /// Name of the last command, for `CLIENT LIST`.
     pub last_command: &'static str,
-    /// Replies are left out (`CLIENT REPLY OFF`), or the next one is (`SKIP`).
+    /// Set by `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
     pub transaction: Option<Transaction>,
     pub watched: Vec<Watched>,
-    /// Bytes of what is watched, keys included of which the version is still awaited.
+    /// Bytes of the watched keys, including those whose version is still pending.
     pub watched_bytes: usize,
-    /// Level of writes where it differs from the server's.
+    /// Overrides the server's durability level.
     pub durability: Option<crate::config::Durability>,
-    /// Level of reads where it differs from the server's.
+    /// Overrides the server's consistency level.
     pub consistency: Option<crate::config::Consistency>,
     pub role: Role,
     pub subscriptions: SubscriptionUsage,
@@ -51,18 +51,18 @@ pub struct Session {
     pub replication: Replication,
 }
 
-/// What a connection has said with `REPLCONF`.
+/// The options that a connection has set with `REPLCONF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Replication {
-    /// It takes data whose length is known in the end.
+    /// `capa eof`: the client accepts a snapshot that ends with a marker instead of having a known length.
     pub supports_eof_mark: bool,
-    /// It is a replica that wants to follow, and serves at this port.
+    /// The listening port that a replica announced.
     pub port: Option<u16>,
-    /// The RDB version of the Valkey release that it has announced.
+    /// The RDB version of the Valkey release that the client announced.
     pub valkey_rdb_version: Option<u16>,
-    /// It has announced a capability that Redis has since 8.0.
+    /// The client announced a capability that Redis has since 8.0.
     pub is_redis_8: bool,
-    /// It has announced `capa quorate`. The version that it announces is meant for Valkey.
+    /// The client announced `capa quorate`. Its announced version is only meant for Valkey.
     pub is_quorate: bool,
 }
 
@@ -74,26 +74,26 @@ pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
 /// `RAFT SPLIT` require `FORCE`.
 pub const TOOL_NAME: &str = "quorate-tool";
 
-/// What a connection is there for.
+/// The mode of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     #[default]
     Normal,
-    /// It listens to channels. Where it speaks RESP2 it can do little besides.
+    /// Subscribed to channels. In RESP2 most other commands are rejected.
     Subscriber,
-    /// It is shown what others ask (`MONITOR`).
+    /// Receives other clients' commands (`MONITOR`).
     Monitor,
-    /// It is sent all data and then every change. What it says is not answered.
+    /// Receives a snapshot and then the replication stream. Its commands get no replies.
     Replica,
 }
 
-/// How much a connection listens to.
+/// A connection's subscription counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SubscriptionUsage {
     pub channels: usize,
     pub patterns: usize,
     pub shard_channels: usize,
-    /// What remembering it takes, about.
+    /// Approximate memory used by the subscriptions.
     pub bytes: usize,
 }
 
@@ -115,44 +115,44 @@ pub enum ReplyMode {
     SkipNext,
 }
 
-/// A transaction being queued, or carried out.
+/// A transaction that is being queued or executed.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    /// Database of what is queued next: the connection's, or that of the last SELECT in the queue.
+    /// The database of the next queued command: the connection's, or that of the last queued `SELECT`.
     pub db: u8,
     /// Commands as mutations, in order.
     pub queued: VecDeque<Vec<u8>>,
     /// Bytes queued.
     pub bytes: usize,
-    /// A command was refused while queueing: EXEC will refuse all.
+    /// A command was rejected while queueing, so `EXEC` will abort.
     pub broken: bool,
-    /// Whether one of them writes.
+    /// Whether any queued command writes.
     pub writes: bool,
-    /// Some may take more memory.
+    /// Whether any queued command may allocate memory.
     pub grows: bool,
-    /// Whether one of them is the node's or the connection's own, and not on keys.
+    /// Whether any queued command acts on the node or the connection rather than on keys.
     pub has_session_commands: bool,
-    /// That of the queued commands on keys.
+    /// The combined placement of the queued key commands.
     pub placement: crate::slot::Placement,
     pub progress: ExecPhase,
 }
 
-/// How far a transaction is. One without own commands is gone once EXEC has come.
+/// The phase of a transaction. A transaction without session commands is dropped at `EXEC`.
 #[derive(Debug, Default)]
 pub enum ExecPhase {
     #[default]
     Queueing,
-    /// EXEC has come; its commands on keys are under way.
+    /// `EXEC` was received, and the key commands are in flight.
     KeysInFlight,
-    /// This is the encoded reply to them.
+    /// The encoded reply of the key commands has arrived.
     KeysReplied(Vec<u8>),
-    /// The queue's own commands are being carried out, the replies of the others put between theirs:
-    /// these are left, from this byte on.
+    /// The session commands are running, interleaved with the key commands' replies. Holds those replies and the offset
+    /// of the next one.
     SessionCommands(Vec<u8>, usize),
 }
 
 impl Session {
-    /// Back to what it was when the connection was made (`RESET`); name and levels included.
+    /// Restores the state of a new connection (`RESET`), including name and levels.
     pub fn reset(&mut self) {
         self.login.reset();
         self.protocol = Protocol::Resp2;
@@ -169,8 +169,7 @@ impl Session {
         self.replication = Replication::default();
     }
 
-    /// Whether the next request is like any other: the connection is there for requests, and has announced no
-    /// exception.
+    /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.role as u8 | u8::from(self.tracking.has_override()) == 0
@@ -180,26 +179,26 @@ impl Session {
         self.name == TOOL_NAME.as_bytes()
     }
 
-    /// Whether the next reply is that to a transaction's commands on keys.
+    /// Whether the next reply belongs to a transaction's key commands.
     pub fn awaits_keys(&self) -> bool {
         let progress = self.transaction.as_ref().map(|one| &one.progress);
         matches!(progress, Some(ExecPhase::KeysInFlight))
     }
 
-    /// Takes that reply.
+    /// Stores the reply of a transaction's key commands.
     pub fn set_keys_reply(&mut self, reply: Vec<u8>) {
         if let Some(transaction) = &mut self.transaction {
             transaction.progress = ExecPhase::KeysReplied(reply);
         }
     }
 
-    /// Whether EXEC has come and is being carried out.
+    /// Whether `EXEC` is in progress.
     pub fn is_executing(&self) -> bool {
         let progress = self.transaction.as_ref().map(|one| &one.progress);
         progress.is_some_and(|progress| !matches!(progress, ExecPhase::Queueing))
     }
 
-    /// Watches nothing any more. Answers what it watched.
+    /// Clears and returns the watched keys.
     pub fn unwatch(&mut self) -> Vec<Watched> {
         self.watched_bytes = 0;
         std::mem::take(&mut self.watched)
@@ -207,21 +206,21 @@ impl Session {
 }
 
 impl Watched {
-    /// What watching `key` takes, here and in the transaction.
+    /// The memory that watching `key` takes, here and in the transaction.
     pub fn bytes_of(key: &[u8]) -> usize {
         size_of::<Watched>() + key.len()
     }
 }
 
 impl SubscriptionUsage {
-    /// Bytes that one name takes besides its own: its places in the tables of its core.
+    /// The overhead of one subscription in its core's tables.
     const NAME_BYTES: usize = 160;
 
     pub fn is_any(&self) -> bool {
         self.channels + self.patterns + self.shard_channels > 0
     }
 
-    /// What listening to `name` takes.
+    /// The memory that a subscription to `name` takes.
     pub fn bytes_of(name: &[u8]) -> usize {
         SubscriptionUsage::NAME_BYTES + name.len()
     }

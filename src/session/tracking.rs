@@ -1,56 +1,55 @@
-//! What a connection has asked for with `CLIENT TRACKING`: to be told which keys change, so that it can keep
-//! what it has read.
+//! A connection's `CLIENT TRACKING` settings for client-side caching.
 
-/// Which keys a connection is told of.
+/// The keys for which a connection gets invalidations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TrackingMode {
     #[default]
     Off,
-    /// Those that it has read.
+    /// Keys that it has read.
     Reads,
-    /// Those that it has read behind `CLIENT CACHING YES` (`OPTIN`).
+    /// Keys that it has read right after `CLIENT CACHING YES`.
     OptIn,
-    /// Those that it has read, but for what stands behind `CLIENT CACHING NO` (`OPTOUT`).
+    /// Keys that it has read, except right after `CLIENT CACHING NO`.
     OptOut,
-    /// Those that begin as it has said, read or not (`BCAST`).
+    /// All keys with its prefixes, read or not (`BCAST`).
     Broadcast,
 }
 
-/// Who is told in a connection's stead (`REDIRECT`).
+/// The connection that receives another's invalidations (`REDIRECT`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redirect {
     /// Its `CLIENT ID`.
     pub session: u64,
-    /// The core that it is on, and what that knows it by.
+    /// The target's core, and its client id on that core.
     pub core: usize,
     pub client: u64,
 }
 
-/// A connection that another one names: all cores are asked for it.
+/// The state of the search for a `REDIRECT` target across all cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectLookup {
-    /// Not every core has answered.
+    /// Some cores have not responded yet.
     Pending,
     NotFound,
     Found(Redirect),
 }
 
-/// What a connection has asked for.
+/// A connection's tracking options and state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tracking {
     mode: TrackingMode,
-    /// The next command, or transaction, is an exception (`CLIENT CACHING`).
+    /// `CLIENT CACHING` overrides the mode for the next command or transaction.
     has_override: bool,
-    /// What is read now is remembered for it.
+    /// Whether the current command's reads are tracked.
     tracks_reads: bool,
-    /// It is not told of what it changes itself (`NOLOOP`).
+    /// `NOLOOP`: the connection's own writes send it no invalidation.
     pub no_loop: bool,
     pub redirect: Option<Redirect>,
-    /// What became of the search for the one that its next `CLIENT TRACKING` names.
+    /// The lookup of the `REDIRECT` target of a pending `CLIENT TRACKING`.
     pub redirect_lookup: Option<RedirectLookup>,
-    /// A message could not be redirected: nobody was there.
+    /// A message could not be redirected because the target had disconnected.
     pub is_broken: bool,
-    /// What its prefixes take, about.
+    /// Approximate memory used by the prefixes.
     pub bytes: usize,
 }
 
@@ -74,8 +73,7 @@ impl Tracking {
         self.mode != TrackingMode::Off
     }
 
-    /// The `CLIENT ID` of who is told in the connection's stead; 0 where that is itself, -1 where it does not
-    /// track.
+    /// The redirect target's `CLIENT ID`; 0 without a redirect, -1 if tracking is off.
     pub fn redirected_to(&self) -> i64 {
         match self.redirect {
             _ if !self.is_on() => -1,
@@ -83,19 +81,19 @@ impl Tracking {
         }
     }
 
-    /// Whether what the connection reads now is to be remembered for it.
+    /// Whether the current command's reads are tracked.
     #[inline]
     pub fn tracks_reads(&self) -> bool {
         self.tracks_reads
     }
 
-    /// Whether the next command is an exception.
+    /// Whether `CLIENT CACHING` applies to the next command.
     #[inline]
     pub fn has_override(&self) -> bool {
         self.has_override
     }
 
-    /// The next command is an exception, or is none.
+    /// Sets or clears the `CLIENT CACHING` override for the next command.
     pub fn set_override(&mut self, has_override: bool) {
         self.has_override = has_override;
         self.tracks_reads = match self.mode {

@@ -1,4 +1,4 @@
-//! Commands that may wait, and those whose changes somebody waits for, at their places in the log.
+//! Applies blocking commands, and the writes that unblock clients.
 
 use std::sync::Arc;
 
@@ -21,22 +21,22 @@ use super::waiting::{
 use super::wakeup::unserved_reply;
 use super::worker::Shard;
 
-/// What a request asks for that may have to wait.
+/// The parameters of a blocking command.
 struct BlockingRequest {
     caller: Caller,
     keys: Arc<[Key]>,
     queue_name: Vec<u8>,
     /// See [`WaiterPosition::min_idle_ms`].
     min_idle_ms: Option<u64>,
-    /// 0: for ever.
+    /// 0 blocks forever.
     timeout_ms: u64,
-    /// It is a write that came as a read: it asks whether it has to wait, and does not run.
+    /// The command is a write that was sent as a read. It only checks whether it must block, and does not run.
     is_probe: bool,
 }
 
 impl Shard {
-    /// Whether a command that is about to run may end somebody's wait. Writes of other types do so only where
-    /// they replace a stream, so they keep the fast path unless one of their keys holds one.
+    /// Whether the command may unblock a client. A write that cannot serve a waiter does so only by removing a stream,
+    /// so it keeps the fast path unless one of its keys holds one.
     pub(super) fn may_end_waits(&mut self, command: &Command<'_>) -> bool {
         let spec = command.spec;
         if spec.may_serve_waiters() {
@@ -59,7 +59,7 @@ impl Shard {
         may_remove_stream
     }
 
-    /// Runs a command that may wait, or whose changes somebody may wait for.
+    /// Runs a command that may block, or may unblock a client.
     #[cold]
     pub(super) fn execute_with_waiters(
         &mut self,
@@ -90,8 +90,8 @@ impl Shard {
         self.wake_and_reply(waiter.unwrap_or(command.id), update, held_reply, host);
     }
 
-    /// A write of a client does not run, since the cluster follows another server: it was taken before its node
-    /// had heard of that. A wait that it was proposed for ends.
+    /// Rejects a client's write because the cluster now replicates from another server; its node accepted it before
+    /// learning that. If the write is a waiter's retry, the wait ends.
     #[cold]
     pub(super) fn refuse(&mut self, command: &Command<'_>, host: &mut impl Host) {
         let Some(caller) = command.caller else {
@@ -104,7 +104,7 @@ impl Shard {
         host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
     }
 
-    /// The command that was proposed for a waiter does not run, and its wait ends.
+    /// Ends a wait without running the waiter's retry.
     pub(super) fn cancel_retry(
         &mut self,
         id: WaiterId,
@@ -123,7 +123,7 @@ impl Shard {
         self.wake_and_reply(id, update, held_reply, host);
     }
 
-    /// What the command of a client of this node asks for, where it may have to wait.
+    /// The blocking parameters, if the command may block and its client is on this node.
     fn blocking_request(&self, command: &Command<'_>) -> Option<BlockingRequest> {
         let (caller, waits) = (command.caller?, command.spec.waits?);
         let mut spans = Vec::new();
@@ -146,7 +146,7 @@ impl Shard {
         })
     }
 
-    /// Keeps a waiter from here on, unless its client has left.
+    /// Registers a waiter, unless its client has disconnected.
     fn start_wait(
         &mut self,
         command: &Command<'_>,
@@ -154,13 +154,13 @@ impl Shard {
         host: &mut impl Host,
     ) -> Option<WaiterPosition> {
         let id = command.id;
-        // Of a key of another type the command itself will say what is wrong.
+        // Any existing key triggers a retry: the command itself reports a wrong type.
         let exists = |key: &Key| self.keyspace.db(key.0 as usize).peek(&key.1, 0).is_some();
         let may_end_now = request.is_probe && request.keys.iter().any(exists);
         if !host.blocked(command.origin, &request.caller, id, may_end_now) {
             return None;
         }
-        // Never a part of a millisecond too early.
+        // Round up, so that the timeout never fires early.
         let deadline_ms = clock::monotonic_ms().saturating_add(request.timeout_ms) + 1;
         let waiter = Waiter {
             origin: command.origin,
@@ -191,7 +191,7 @@ impl Shard {
         Some(position)
     }
 
-    /// What runs for a waiter: its command, with the arguments that mean later what they mean here.
+    /// The command to retry for a waiter, with state-dependent arguments resolved at this position.
     fn retry_command(&mut self, command: &Command<'_>) -> Arc<[u8]> {
         let head = command.head;
         let retry_args = command.spec.waits.and_then(|waits| waits.retry_args);
@@ -205,13 +205,13 @@ impl Shard {
         bytes.into()
     }
 
-    /// When a command that has found nothing is to run again though no key changes, on the steady clock.
+    /// When to retry a command that found nothing even if no key changes, on the steady clock.
     fn retry_at_ms(&mut self, command: &Command<'_>) -> Option<u64> {
         let due_at = command.spec.waits?.group_reader.as_ref()?.retry_at_ms;
         let delay_ms = self.with_context(command, |context, args| {
             Some(due_at(context, args)?.saturating_sub(context.now_ms))
         });
-        // Never a part of a millisecond too early.
+        // Round up, so that the timer never fires early.
         Some(
             clock::monotonic_ms()
                 .saturating_add(delay_ms??)
@@ -219,7 +219,7 @@ impl Shard {
         )
     }
 
-    /// Asks something of a command that has just run, and of what it has left.
+    /// Calls `query` with the context and arguments of a command that has just run.
     fn with_context<R>(
         &mut self,
         command: &Command<'_>,
@@ -238,7 +238,7 @@ impl Shard {
         Some(query(&context, args))
     }
 
-    /// A waiter's command has found nothing: it keeps its place, unless its time is over.
+    /// Handles a retry that found nothing. The waiter keeps its queue position, unless its wait has ended.
     fn keep_waiting(
         &mut self,
         id: WaiterId,
@@ -266,7 +266,7 @@ impl Shard {
         )
     }
 
-    /// A waiter's command has come to its end, with what its client waits for or an error.
+    /// Completes a waiter whose retry returned a value or an error.
     fn serve(
         &mut self,
         id: WaiterId,
@@ -300,7 +300,7 @@ impl Shard {
         (Some(position), Some(held_reply))
     }
 
-    /// Calls whoever may be served behind this shard's part of a command that every shard runs.
+    /// Wakes the waiters that can be served after this shard's part of a command that every shard runs.
     pub(super) fn wake_for(&mut self, id: CommandId, ready: Vec<ReadyKeys>, host: &mut impl Host) {
         let update = WaitUpdate {
             ready,
@@ -309,7 +309,8 @@ impl Shard {
         self.apply_wait_update(&update, Some(id), host);
     }
 
-    /// Whether that was anybody. The first shard, which answers, is told when they are answered.
+    /// Returns whether command `id` woke any waiter here. If so, shard 0, which replies, is notified when they are
+    /// served.
     pub(super) fn seal_participant_hold(&mut self, id: CommandId, host: &mut impl Host) -> bool {
         let woke_waiters = self.waiting.holds.has(id);
         if woke_waiters {
@@ -319,7 +320,7 @@ impl Shard {
         woke_waiters
     }
 
-    /// Answers a command that every shard ran once all that it called are answered.
+    /// Replies to a command that every shard ran, once all waiters that it woke have been served.
     pub(super) fn reply_after_waiters(
         &mut self,
         command: &Command<'_>,
@@ -336,8 +337,8 @@ impl Shard {
         }
     }
 
-    /// Calls whoever may be served behind the command at `id`, here and on the shards whose keys it had on
-    /// loan; the answer leaves when they have theirs.
+    /// Wakes the waiters that can be served after command `id`, on this shard and on the lenders. The command's reply
+    /// is held until they have theirs.
     fn wake_and_reply(
         &mut self,
         id: CommandId,
@@ -354,7 +355,7 @@ impl Shard {
         let has_waiters = !update.ready.is_empty() && lenders.iter().any(|lender| lender.1);
         if !lenders.is_empty() && (update.position.is_some() || has_waiters) {
             update.hold = hold.map(|id| HoldId { shard: self.id, id });
-            // Each of them will tell.
+            // Each lender releases one count.
             for id in lenders.iter().filter_map(|_| hold) {
                 self.waiting.holds.add(id);
             }
@@ -366,7 +367,7 @@ impl Shard {
     }
 }
 
-/// The level of a batch of writes.
+/// The durability level of a batch of writes.
 pub(super) fn level_of(local: &BatchOrigin) -> Durability {
     match (local.all, local.sync) {
         (true, _) => Durability::All,
@@ -375,12 +376,12 @@ pub(super) fn level_of(local: &BatchOrigin) -> Durability {
     }
 }
 
-/// Whether every voter is to have it on its disk before it is answered.
+/// Whether every voter must persist the command before its reply is sent.
 fn needs_all_voters(command: &Command<'_>) -> bool {
     command.local.is_some_and(|local| local.all)
 }
 
-/// The reply to a client's own command, if it is one of this node.
+/// Wraps the reply of a command, if its client is on this node.
 fn to_held_reply(command: &Command<'_>, reply: Option<Vec<u8>>) -> Option<HeldReply> {
     Some(HeldReply {
         origin: command.origin,

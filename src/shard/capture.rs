@@ -1,4 +1,4 @@
-//! A shard's part in a checkpoint: its keyspace at one position, brought to the store in slices.
+//! Captures a shard's keyspace at one log position for a checkpoint, and writes it to the store in slices.
 
 use std::time::{Duration, Instant};
 
@@ -12,39 +12,39 @@ use crate::version::Version;
 use super::delivery::Delivery;
 use super::worker::Shard;
 
-/// Of a shard's time, what slices may take beside requests: one part in this many.
+/// A capture may take 1/n of a shard's time.
 const TIME_SHARE: u32 = 4;
 
-/// How much of the time that a shard was held counts towards its capture's share afterwards.
+/// The maximum delay that a capture makes up for after its shard was held.
 const CATCH_UP_MAX: Duration = Duration::from_millis(8);
 
-/// The size of the slices that catch up.
+/// The slice size while catching up.
 const CATCH_UP_SLICE_BYTES: usize = 64 << 10;
 
-/// A capture under way.
+/// A capture in progress.
 pub struct Capture {
     sink: ChunkSink,
-    /// A slice that found no room.
+    /// A slice that the full sink did not accept.
     pending: Option<Vec<u8>>,
     scan_done: bool,
-    /// Not before this the next slice.
+    /// The earliest time for the next slice.
     next: Instant,
 }
 
-/// What a turn of the capture came to.
+/// The result of [`Shard::capture_step`].
 pub enum CaptureStep {
-    /// Nothing is being captured, or it is not its turn yet.
+    /// No capture is in progress, or no slice is due.
     Idle,
     /// A slice was written.
     Slice,
-    /// There is no room for so many bytes: go on when the feeder has it.
+    /// The sink is full. Resume when it has capacity for this many bytes.
     Full(ChunkSink, usize),
     /// The shard's part is complete, or the checkpoint failed.
     End(Result<(), String>),
 }
 
 impl Shard {
-    /// Begins to capture the present state. False while keys are lent: they are part of it.
+    /// Starts capturing the current state. Returns false while keys are lent, since they belong to that state.
     pub(super) fn start_capture(&mut self, delivery: &Delivery) -> bool {
         if !self.lent.is_empty() {
             return false;
@@ -63,8 +63,8 @@ impl Shard {
         true
     }
 
-    /// What a checkpoint is told before the keys: the catalog by shard 0, and in which `databases` (bit n:
-    /// database n) the checkpoint before still counts.
+    /// The chunk that precedes the keys. It holds the catalog (shard 0 only), and the `databases` (bit n for database
+    /// n) for which the previous checkpoint remains valid.
     pub(super) fn first_chunk(&self, databases: u16) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         chunk::start_chunk(&mut chunk);
@@ -84,19 +84,19 @@ impl Shard {
         (chunk.len() > 1).then_some(chunk)
     }
 
-    /// The shard has taken in its part of a checkpoint of everything up to the log's entry `index`: the
-    /// next checkpoint can be a layer on that one.
+    /// Records that the shard has loaded its part of the checkpoint at log `index`, so that the next checkpoint can be
+    /// a layer on it.
     pub fn loaded(&mut self, index: u64) {
         self.keyspace.mark_loaded(Version::last_of(index).0);
         self.advance_applied(index);
     }
 
-    /// Whether deliveries must wait until old images were written out.
+    /// Whether deliveries must wait until the saved pre-images of changed keys are written out.
     pub(super) fn is_capture_lagging(&self) -> bool {
         self.capture.is_some() && self.keyspace.capture_early_bytes() > CAPTURE_EARLY_BYTES
     }
 
-    /// Whether a capture is under way.
+    /// Whether a capture is in progress.
     pub fn is_capturing(&self) -> bool {
         self.capture.is_some() || self.capture_end.is_some()
     }
@@ -135,12 +135,12 @@ impl Shard {
         }
     }
 
-    /// Writes the next slice of about `slice_bytes`, when it is time for it.
+    /// Writes the next slice of about `slice_bytes`, if one is due.
     pub fn capture_step(&mut self, slice_bytes: usize) -> CaptureStep {
         if let Some(result) = self.capture_end.take() {
             return CaptureStep::End(result);
         }
-        // Where the keyspace is lent as a whole, its part in the capture is with it.
+        // A lent keyspace takes its capture state with it.
         if self.held.is_some() {
             return CaptureStep::Idle;
         }

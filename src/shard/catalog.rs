@@ -1,4 +1,4 @@
-//! The shard's copy of the catalog: changed by the log, and taken in with a checkpoint.
+//! The shard's copy of the catalog, which log entries change and checkpoints restore.
 
 use std::sync::Arc;
 
@@ -30,19 +30,19 @@ fn add_counts(chunk: &[u8], counts: &mut [usize; DATABASES]) -> bool {
 }
 
 impl Shard {
-    /// The catalog as it is here. Another one after each change.
+    /// This shard's current catalog. Each change replaces the `Arc`.
     #[inline]
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
     }
 
-    /// A log index at which the catalog has every change that it has now, even in the middle of a delivery.
+    /// A log index that covers every change in the current catalog, even in the middle of a delivery.
     pub fn catalog_index(&self) -> u64 {
         self.stream.front().map_or(self.applied, |next| next.index)
     }
 
-    /// Takes in this shard's whole part of a checkpoint. If the counts of the databases come before the entries, the
-    /// tables get their size at once.
+    /// Loads this shard's entire part of a checkpoint. If the key counts precede the entries, the tables are sized up
+    /// front.
     ///
     /// # Errors
     /// As [`Shard::install_chunk`].
@@ -61,10 +61,10 @@ impl Shard {
         Ok(())
     }
 
-    /// Takes in a chunk of a checkpoint: keys, and the catalog where it is in there.
+    /// Loads a checkpoint chunk: its keys, and the catalog if it has one.
     ///
     /// # Errors
-    /// When the bytes are no chunk, or of another version, with what to do.
+    /// If the chunk is malformed or has an unsupported version. The message says what to do.
     pub fn install_chunk(&mut self, bytes: &[u8]) -> Result<(), String> {
         let catalog = self.keyspace.install_chunk(bytes);
         if let Some(image) = catalog.map_err(|error| error.0.to_string())? {
@@ -73,12 +73,12 @@ impl Shard {
         Ok(())
     }
 
-    /// Puts a catalog in the place of what a checkpoint had, where the log brings none.
+    /// Overrides the checkpoint's catalog, for when the log does not supply one.
     pub fn set_catalog(&mut self, catalog: Catalog) {
         self.catalog = Arc::new(catalog);
     }
 
-    /// Takes over what a command has made of the catalog.
+    /// Adopts the catalog that the last command produced, if it changed the catalog.
     #[inline]
     pub(super) fn adopt_changed_catalog(&mut self, version: u64, host: &mut impl Host) {
         if let Some(catalog) = self.changed_catalog.take() {
@@ -96,8 +96,8 @@ impl Shard {
         }
     }
 
-    /// The mutation [`CATALOG`](crate::command::CATALOG). Where this build does not know what it
-    /// says, the shard stands still from here on.
+    /// Applies the [`CATALOG`](crate::command::CATALOG) mutation. The shard faults if this build does not understand
+    /// it.
     #[cold]
     pub(super) fn change_catalog(&mut self, args: Args<'_>) -> Reply<'static> {
         let mut next = Catalog::clone(&self.catalog);

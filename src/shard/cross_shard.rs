@@ -1,4 +1,4 @@
-//! Commands over several shards: keys are lent and come home, or every shard runs its part.
+//! Cross-shard commands: either keys are lent to a coordinator and returned, or every shard runs its part.
 
 use crate::command::group_split::DROPPED;
 use crate::command::{
@@ -19,7 +19,8 @@ use super::worker::{Shard, Step};
 type NamedKey = (u8, Vec<u8>);
 
 impl Shard {
-    /// A command that needs loans, or whose shards follow from its position. The plan may have chosen the `coordinator`.
+    /// Advances a command that needs loans, or whose shards are known only at its log position. The plan may have
+    /// chosen the `coordinator`.
     pub(super) fn step_cross_shard(
         &mut self,
         command: &Command<'_>,
@@ -55,7 +56,7 @@ impl Shard {
         host.charge(keys * CROSS_SHARD_KEY_NS);
         let mut coordinator = coordinator.or(first).unwrap_or(0);
         involved.insert(coordinator);
-        // Keys that nobody can name yet cannot be lent one by one.
+        // Keys that are known only at run time cannot be lent individually.
         let all = scope == KeyScope::All || (scope == KeyScope::Slot && involved.len() > 1);
         if all {
             involved = ShardSet::all(self.shards);
@@ -106,7 +107,7 @@ impl Shard {
         Step::Done
     }
 
-    /// Runs a command on the keys of several shards once all were lent.
+    /// Runs a cross-shard command once all its loans have arrived, then returns the keys.
     fn coordinate(&mut self, command: &Command<'_>, lenders: usize, host: &mut impl Host) -> Step {
         if self.loans.get(&command.id).map_or(0, Vec::len) < lenders {
             return Step::Stalled;
@@ -162,10 +163,10 @@ impl Shard {
         }
     }
 
-    /// A command that every shard runs at this position. The coordinator, shard 0 (or the one that
-    /// a cursor names), combines the replies. Every shard holds all else from its own part until
-    /// the last one's: a shard ahead of another would acknowledge writes that the command has not
-    /// seen while it sees what the other has not shown to anybody.
+    /// Advances a command that every shard runs at this position. Shard 0 combines the replies; a command with a cursor
+    /// runs only on the cursor's shard. After its own part, a shard blocks all other work until the last shard is done.
+    /// Otherwise a fast shard could acknowledge writes that the command missed, while the command sees writes that a
+    /// slow shard has not yet made visible.
     fn step_all_shards(
         &mut self,
         command: &Command<'_>,
@@ -186,7 +187,7 @@ impl Shard {
             }
             return Step::Done;
         }
-        // A lent key would be missed, or would come home after a flush.
+        // A lent key would be missed, or would be returned after a flush.
         if !self.lent.is_empty() {
             return Step::Stalled;
         }
@@ -233,7 +234,7 @@ impl Shard {
         Step::Done
     }
 
-    /// This shard's part of a command that every shard runs.
+    /// Runs this shard's part of a command that every shard runs.
     fn run_local_part(
         &mut self,
         command: &Command<'_>,

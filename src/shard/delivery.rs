@@ -1,4 +1,4 @@
-//! What the log hands to the shards.
+//! Deliveries: committed entries and ordered reads, as the shards receive them.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -15,9 +15,9 @@ use super::plan::{Plan, Routing};
 
 /// One committed entry, or a position between two entries at which reads run.
 pub struct Delivery {
-    /// Counts deliveries on this node; part of a loan's name.
+    /// Sequence number of the delivery on this node; part of a loan's id.
     pub id: u64,
-    /// Index in the log; of the entry before, where there is no entry.
+    /// The entry's log index, or the previous entry's if this delivery has none.
     pub index: u64,
     /// The leader's time stamp.
     pub now_ms: u64,
@@ -27,24 +27,24 @@ pub struct Delivery {
     pub payload: Bytes,
     /// One for each core that contributed.
     pub parts: Vec<Part>,
-    /// The keyspace as it is here is to be captured for a checkpoint, and brought to this.
+    /// Requests a capture of the keyspace at this position, into this checkpoint sink.
     pub capture: Option<ChunkSink>,
-    /// The digest of this part of the keyspace as it is behind this is to be told ([`Host::digested`]).
+    /// Requests the digest of this slice of the keyspace, taken after this delivery ([`Host::digested`]).
     ///
     /// [`Host::digested`]: super::Host::digested
     pub digest: Option<OrderSlice>,
-    /// The keyspace becomes what this holds: the state at `index`, from another node.
+    /// Replaces the keyspace with this checkpoint: another node's state at `index`.
     pub replace: Option<Arc<SnapshotReader>>,
 }
 
 /// The commands of one core in an entry.
 #[derive(Debug)]
 pub struct Part {
-    /// Where they stand in the payload.
+    /// The commands' byte range in the payload.
     pub commands: Range<usize>,
-    /// What the node that proposed them knows besides.
+    /// Set only on the node that proposed the commands.
     pub local: Option<Arc<BatchOrigin>>,
-    /// Unless `local` has it.
+    /// Used if `local` has no plan.
     plan: OnceLock<Box<Plan>>,
 }
 
@@ -57,7 +57,7 @@ impl Part {
         }
     }
 
-    /// Its plan, made on first use unless its core has made it. `payload` is the entry's.
+    /// The part's plan, built on first use unless the origin core built it. `payload` is the entry's.
     #[inline]
     pub(super) fn plan(&self, payload: &[u8], routing: Routing) -> &Plan {
         let local = self.local.as_deref();
@@ -69,19 +69,18 @@ impl Part {
     }
 }
 
-/// What the node that proposed a batch keeps of it: whom to answer, and the reads in between.
+/// The unlogged part of a batch, kept by the node that proposed it: its callers, and the reads between the writes.
 #[derive(Debug, Default)]
 pub struct BatchOrigin {
     /// Core that holds the connections.
     pub origin: usize,
-    /// Counts the batches of that core.
+    /// Sequence number of the batch on that core.
     pub number: u64,
     /// The replies to its writes wait until every voter has them on disk.
     pub all: bool,
-    /// One of its writes is to be on disk before it is acknowledged.
+    /// At least one write must be on disk before it is acknowledged.
     pub sync: bool,
-    /// Bytes of its writes and reads: what its core counts as under way until this is delivered or
-    /// refused.
+    /// Size of the writes and reads. The origin core counts it as in flight until the batch is delivered or rejected.
     pub bytes: usize,
     /// Writes and reads in the order of the batch.
     pub callers: Vec<Caller>,
@@ -92,7 +91,7 @@ pub struct BatchOrigin {
 }
 
 impl BatchOrigin {
-    /// The reads alone.
+    /// A copy without the writes.
     pub fn only_reads(&self) -> BatchOrigin {
         BatchOrigin {
             origin: self.origin,
@@ -112,20 +111,20 @@ impl BatchOrigin {
     }
 }
 
-/// Names a command on this node: the delivery, and the command's place in it.
+/// Identifies a command on this node: the delivery id, and the command's ordinal in the delivery.
 pub type CommandId = (u64, u32);
 
-/// Names a client that waits for a key, by the command that it came with.
+/// Identifies a blocked client by the command that first blocked it.
 pub type WaiterId = CommandId;
 
-/// One command of a batch: whom to answer.
+/// The recipient of one command's reply.
 #[derive(Debug, Clone, Copy)]
 pub struct Caller {
     /// Connection on the origin core.
     pub client: u64,
-    /// Place among the connection's outstanding replies.
+    /// Position among the connection's outstanding replies.
     pub seq: u32,
-    /// Core that holds the connection, as [`Caller::core`] writes it.
+    /// Core that holds the connection, encoded by [`Caller::core`].
     pub core: u8,
     /// A read, from [`BatchOrigin::reads`]; else a write, from the payload.
     pub read: bool,
@@ -134,26 +133,25 @@ pub struct Caller {
     pub protocol: Protocol,
 }
 
-/// The client id of what the node writes itself, such as expiry. Its replies are discarded.
+/// The client id for the node's own writes, such as expiry. Their replies are discarded.
 pub const INTERNAL_CLIENT: u64 = u64::MAX;
 
-/// What numbers that stand for a waiter have, and those of connections have not.
+/// Set in client ids that refer to a waiter instead of a connection.
 const WAITER_BIT: u64 = 1 << 62;
 
-/// What the core has where the connection tracks.
+/// Set in the `core` field if the connection has `CLIENT TRACKING` on.
 const TRACKING_BIT: u8 = 1 << 7;
 
 const _: () = assert!(CORES_MAX <= TRACKING_BIT as usize);
 
 impl Caller {
-    /// The core that holds a connection, and whether what that reads is to be remembered for it
-    /// (`CLIENT TRACKING`).
+    /// Packs a connection's core and whether its reads are tracked (`CLIENT TRACKING`).
     #[inline]
     pub fn core(core: usize, tracks: bool) -> u8 {
         core as u8 | u8::from(tracks) << 7
     }
 
-    /// Whether what the command reads is to be remembered for the connection.
+    /// Whether the keys that the command reads are tracked for the connection.
     #[inline]
     pub fn is_tracked(&self) -> bool {
         self.core & TRACKING_BIT != 0
@@ -168,8 +166,7 @@ impl Caller {
         spec.blocks(args) || self.is_tracked() && may_read
     }
 
-    /// For the command that runs again for a waiter, whose client this is: a read, or a write. `core`
-    /// proposes it.
+    /// The caller for a retry of this client's blocked command, which `core` proposes as a read or a write.
     pub fn for_waiter(self, waiter: WaiterId, core: usize, read: bool) -> Caller {
         Caller {
             read,
@@ -180,7 +177,7 @@ impl Caller {
         }
     }
 
-    /// The waiter for which a command runs, if it does for one.
+    /// The waiter, if the command is a waiter's retry.
     #[inline]
     pub fn waiter(&self) -> Option<WaiterId> {
         (self.client >> 62 == 1).then_some((self.client & !WAITER_BIT, self.seq))

@@ -1,4 +1,4 @@
-//! One command on one keyspace, and where its reply goes.
+//! Runs one command on one keyspace, and passes its reply to the shard's host.
 
 use std::sync::Arc;
 
@@ -23,9 +23,9 @@ use super::loan::{LoanId, ShardMessage};
 use super::ownership::Forward;
 use super::worker::Shard;
 
-/// Where replies and messages go, and who hears what changed.
+/// A shard's environment, which receives its replies, messages, changes and statistics.
 pub trait Host: Listener {
-    /// Answers `caller` of a batch that core `origin` proposed: `write` appends the encoded reply.
+    /// Replies to `caller` of a batch that core `origin` proposed. `write` appends the encoded reply.
     fn reply(&mut self, origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>));
 
     /// As [`Host::reply`], with a bulk string that may be sent by reference.
@@ -45,23 +45,22 @@ pub trait Host: Listener {
     /// Sends to another shard.
     fn send(&mut self, shard: usize, message: ShardMessage);
 
-    /// Takes this shard's part of the digest of `slice` as it was behind log index `index`; it took
-    /// `us` microseconds.
+    /// Receives this shard's part of the digest of `slice` after log `index`, which took `us` microseconds to compute.
     fn digested(&mut self, index: u64, slice: OrderSlice, digest: Digest, us: u64);
 
-    /// What runs from now on belongs to this delivery, or to none.
+    /// Sets the delivery that subsequent commands belong to, if any.
     fn set_delivery(&mut self, _delivery: Option<&Delivery>) {}
 
-    /// Whether what is left is to wait for the next turn.
+    /// Whether this iteration's budget is spent, so that remaining work must wait for the next one.
     fn should_yield(&self) -> bool;
 
     /// Counts untimed work of about `ns` nanoseconds toward [`Host::should_yield`].
     fn charge(&mut self, _ns: u64) {}
 
-    /// Begins to time a command, unless it is short.
+    /// Starts timing a command, unless it is short.
     fn time(&mut self, spec: &Spec, args: Args<'_>) -> Timing;
 
-    /// As [`Listener::changed`], with who asked for the command.
+    /// As [`Listener::changed`], with the command's caller.
     fn changed_by(
         &mut self,
         _caller: Option<&Caller>,
@@ -73,7 +72,7 @@ pub trait Host: Listener {
         self.changed(at, spec, args, changes);
     }
 
-    /// As [`Listener::denied`], with whose script it was.
+    /// As [`Listener::denied`], with the script's caller.
     fn denied_to(
         &mut self,
         _caller: Option<&Caller>,
@@ -85,7 +84,7 @@ pub trait Host: Listener {
         self.denied(user, denied, spec, args);
     }
 
-    /// Counts a command that ran, with what it answered.
+    /// Records statistics for a command that ran.
     fn record_command(
         &mut self,
         spec: &Spec,
@@ -112,8 +111,8 @@ pub trait Host: Listener {
     /// Counts reply bytes that did not go through [`Host::reply`] toward [`Host::should_yield`].
     fn wrote_bytes(&mut self, _bytes: usize) {}
 
-    /// The command of `caller` waits for its keys from now on, as `waiter` of this shard. False where the
-    /// client is known to be gone, and nobody waits. `may_end_now`: it runs once more at once.
+    /// Reports that `caller` is now blocked, as `waiter` of this shard. Returns false if the client has disconnected,
+    /// and must not be queued. `may_end_now`: the command is retried immediately.
     fn blocked(
         &mut self,
         origin: usize,
@@ -122,21 +121,22 @@ pub trait Host: Listener {
         may_end_now: bool,
     ) -> bool;
 
-    /// What `caller` is about to be answered after a wait was written at this index of the log.
+    /// Reports the log index of the write that served the blocked `caller`, just before its reply.
     fn served_at(&mut self, origin: usize, caller: &Caller, index: u64);
 
-    /// Whether a wait was ended as was `requester` ([`Ending::Unblocked`](super::Ending::Unblocked)).
+    /// Reports the result of a `CLIENT UNBLOCK` ([`UnblockReason::Unblocked`](super::UnblockReason::Unblocked)) to
+    /// `requester`.
     fn unblocked(&mut self, requester: (usize, u64), was_unblocked: bool);
 }
 
-/// One command at a position.
+/// A command with its log position and caller.
 pub(super) struct Command<'d> {
     pub spec: &'static Spec,
     pub head: mutation::Head,
     pub bytes: &'d [u8],
     pub caller: Option<&'d Caller>,
     pub origin: usize,
-    /// The batch that it came with.
+    /// The command's batch, if this node proposed it.
     pub local: Option<&'d BatchOrigin>,
     pub id: LoanId,
     pub now_ms: u64,
@@ -146,7 +146,7 @@ pub(super) struct Command<'d> {
     pub is_legacy: bool,
 }
 
-/// What a command has at hand beside its keyspace.
+/// The state that a command uses besides its keyspace.
 pub(super) struct ExecResources<'c> {
     /// See [`Context::others`].
     pub others: &'c mut [Keyspace],
@@ -155,7 +155,7 @@ pub(super) struct ExecResources<'c> {
     pub sink: &'c mut ChangeSink,
 }
 
-/// Hears what a caller's command does, and what the commands inside of it do.
+/// Passes the events of a command and its nested commands to the host, together with the caller.
 pub(super) struct CallerListener<'h, H> {
     pub host: &'h mut H,
     pub caller: Option<&'h Caller>,
@@ -172,7 +172,7 @@ impl<H: Host> Listener for CallerListener<'_, H> {
     }
 
     fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
-        // Every replica runs the script; its client's node alone shows it.
+        // Every replica runs the script, but only the client's node shows it in MONITOR.
         if self.caller.is_some() {
             self.host.script_calls(db, spec, args);
         }
@@ -226,8 +226,8 @@ impl<'d> Command<'d> {
         }
     }
 
-    /// What the command draws from: `shard_rng`, which its shard keeps, where it is a read, so that no two
-    /// draw the same; else `log_rng`, of the entry's seed, so that every replica draws the same.
+    /// Picks the command's random generator. A read uses `shard_rng`, so that successive reads differ. A write uses
+    /// `log_rng`, seeded from the entry, so that all replicas agree.
     #[inline]
     pub fn rng<'r>(&self, shard_rng: &'r mut Rng, log_rng: &'r mut Rng) -> &'r mut Rng {
         match self.caller {
@@ -236,8 +236,7 @@ impl<'d> Command<'d> {
         }
     }
 
-    /// What the command works on: one keyspace, shard `place.0` of `place.1`, with the others where it
-    /// may touch any key.
+    /// Builds the command's context on `keyspace`. `shard_position` is the shard's id and the number of shards.
     #[inline]
     pub fn context<'c>(
         &'c self,
@@ -275,8 +274,8 @@ impl<'d> Command<'d> {
 }
 
 impl Shard {
-    /// Runs a command on this keyspace and answers it. `others` are the other shards' keyspaces where it
-    /// may touch any key ([`Context::others`]).
+    /// Runs a command on this keyspace and replies. `others` are the other shards' keyspaces, if the command may touch
+    /// any key ([`Context::others`]).
     #[inline]
     pub(super) fn execute(
         &mut self,
@@ -343,7 +342,7 @@ impl Shard {
     }
 }
 
-/// Sends the reply of a command that ran to whoever waits for it, and counts it.
+/// Sends a command's reply to its caller, if it has one, and records statistics.
 #[inline]
 pub(super) fn finish_command(
     command: &Command<'_>,
@@ -352,7 +351,7 @@ pub(super) fn finish_command(
     reply: &Reply<'_>,
     host: &mut impl Host,
 ) {
-    // To write a long reply is part of the command's time.
+    // Encoding a long reply counts toward the command's duration.
     let timing = timing.or_now(reply.is_long());
     match (command.caller, reply) {
         (Some(caller), Reply::Shared(value)) => host.reply_shared(command.origin, caller, value),

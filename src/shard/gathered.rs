@@ -1,8 +1,8 @@
-//! Commands that may touch any key and follow each other: all keyspaces come to one shard once for them.
+//! Gathers all keyspaces on one shard, once for a run of consecutive commands that may touch any key.
 //!
-//! Scripts and transactions with scripts look for their keys themselves, wherever those lie
-//! ([`Context::others`](crate::command::Context::others)). So shard 0 can run one as well as any other shard, and
-//! goes on with the next one before it gives the keyspaces back. The others pass over what has run.
+//! Scripts, and transactions with scripts, look up their keys in any keyspace
+//! ([`Context::others`](crate::command::Context::others)). So shard 0 can run all of them, and runs consecutive ones
+//! before it returns the keyspaces. The other shards then skip those commands.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use super::worker::{Shard, Step};
 
 /// Every shard's keyspace, at the shard that runs commands on them.
 pub(super) struct Gathered {
-    /// One for each shard; the own one stands elsewhere.
+    /// Indexed by shard. This shard's own element is a placeholder.
     others: Vec<Keyspace>,
-    /// The shards they are from, and whether somebody waits there.
+    /// The lending shards, and whether each has waiters.
     lenders: Vec<(usize, bool)>,
     /// The command they were lent for, and the last one that has run on them.
     lent_for: LoanId,
     through: LoanId,
-    /// The catalog as the others know it.
+    /// The catalog that the other shards still have.
     catalog: Arc<Catalog>,
 }
 
-/// Whether the command finds its keys itself, so that any shard can run it where all keyspaces are.
+/// Whether the command looks up its keys itself, so that any shard that holds all keyspaces can run it.
 pub(super) fn runs_anywhere(spec: &Spec) -> bool {
     spec.id == EXEC || spec.group == Group::Scripting || is_replicaof_command(spec)
 }
@@ -61,7 +61,7 @@ impl Shard {
         Step::Done
     }
 
-    /// Puts the loans for a command together.
+    /// Collects the keyspaces lent for command `id`.
     fn gather(&mut self, id: LoanId) -> Gathered {
         let mut others: Vec<Keyspace> = (0..self.shards).map(|_| Keyspace::placeholder()).collect();
         let mut lenders = Vec::with_capacity(self.shards);
@@ -80,7 +80,7 @@ impl Shard {
         }
     }
 
-    /// Sends every keyspace home that is here, with what the last command means to those who wait.
+    /// Returns the gathered keyspaces to their shards, with the last command's `update` for the wait queues.
     pub(super) fn return_keyspaces(
         &mut self,
         update: Option<Arc<WaitUpdate>>,

@@ -10,7 +10,7 @@ use super::delivery::CommandId;
 use super::pieces::Results;
 use super::waiting::{WaitMessage, WaitUpdate};
 
-/// Names a loan by the command that it is for.
+/// Identifies a loan by the command that needs it.
 pub type LoanId = CommandId;
 
 /// A database and a key, to look up a lent one without a copy.
@@ -27,40 +27,39 @@ impl hashbrown::Equivalent<(u8, Vec<u8>)> for KeyRef<'_> {
 pub enum Loan {
     /// Some keys.
     Keys(Vec<Lent>),
-    /// Everything it has, for a command that may touch any key.
+    /// Its entire keyspace, for a command that may touch any key.
     Keyspace(Box<Keyspace>),
 }
 
-/// What shards tell each other.
+/// A message between shards.
 pub enum ShardMessage {
-    /// Participant to coordinator: what the command needs, and whether somebody waits for keys there.
+    /// Participant to coordinator: the keys that the command needs, and whether the participant has waiters.
     Lend {
         id: LoanId,
         from: usize,
         loan: Loan,
         has_waiters: bool,
     },
-    /// Coordinator to participant: the loan, as the command left it, and what that means to those who
-    /// wait. A whole keyspace may have been used up to the command `through`.
+    /// Coordinator to participant: returns the loan, with an update for the wait queues. An entire keyspace may have
+    /// been used for all commands up to `through`.
     Return {
         id: LoanId,
         through: LoanId,
         loan: Loan,
         update: Option<Arc<WaitUpdate>>,
     },
-    /// Coordinator to participants, before everything comes home: the command has changed the catalog.
+    /// Coordinator to participants, before it returns their keyspaces: the command has changed the catalog.
     CatalogChanged(Arc<Catalog>),
-    /// Participant to coordinator: this shard's part of a command that ran on every shard, and whether it
-    /// called somebody who waits.
+    /// Participant to coordinator: its reply to a command that ran on every shard, and whether it woke a waiter.
     PartialReply {
         id: LoanId,
         reply: Reply<'static>,
         woke_waiters: bool,
     },
-    /// Coordinator to participants: all have run; go on.
+    /// Coordinator to participants: all shards have run the command, so they may resume.
     Release { id: LoanId },
     /// To a batch's collector: the results of the sender's pieces.
     Results(Box<Results>),
-    /// Of those who wait for keys.
+    /// A message about blocked clients.
     Waiting(WaitMessage),
 }

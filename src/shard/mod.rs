@@ -3,21 +3,21 @@
 //! Deliveries come in log order. With several shards, each batch has a plan (`plan.rs`), and a shard runs only its own
 //! worklist of it (`worklist.rs`). A command whose keys lie on several shards runs in one of three ways:
 //! - **In pieces** (`pieces.rs`), if the keys are independent: `MGET`, `MSET`, `DEL`, most transactions.
-//! - **On lent keys** (`cross_shard.rs`), if they are not. When the other shards reach its position, they move the keys'
-//!   entries to one shard, the coordinator, and get them back afterwards.
-//! - **On all keyspaces** (`gathered.rs`), if it names keys only while it runs. Only a pointer moves, and the other
+//! - **On lent keys** (`cross_shard.rs`), if they are not. When the other shards reach its position, they move the
+//!   keys' entries to one shard, the coordinator, and get them back afterwards.
+//! - **On all keyspaces** (`gathered.rs`), if its keys are known only at run time. Only a pointer moves, and the other
 //!   shards serve nothing meanwhile. Consecutive scripts share one such loan.
 //!
 //! Invariants
-//! - Every shard gets its deliveries in the same order. Nobody asks for a loan: it follows from the position. So the
-//!   earliest unfinished command always has all its loans under way, and no shards wait for each other in a circle.
-//! - While a key is lent, whatever touches it waits: later deliveries and reads alike. A direct read also waits for
-//!   commands that run in pieces (`router.rs`). So a command over several shards is atomic for every reader.
-//! - While a keyspace is replaced by another node's checkpoint, everything waits, until every shard
-//!   has its part: nobody sees the new state of one and then the old state of another.
-//! - Nothing here knows of Raft or of sockets.
+//! - Every shard gets its deliveries in the same order. Loans are never requested: a shard lends when it reaches the
+//!   command. So the earliest unfinished command always gets all its loans, and shards cannot deadlock.
+//! - While a key is lent, later deliveries and reads that touch it wait. A direct read also waits for commands that run
+//!   in pieces (`router.rs`). So a cross-shard command is atomic for every reader.
+//! - While another node's checkpoint replaces the keyspaces, all work waits until every shard has loaded its part. No
+//!   client sees the new state of one shard and then the old state of another.
+//! - This module does not depend on Raft or sockets.
 //!
-//! Not done here: which shard a request goes to, and the reply's way home (`node/`).
+//! Routing requests to shards, and replies back to clients, is done in `node/`.
 
 mod blocking;
 mod capture;

@@ -1,8 +1,8 @@
-//! Commands that this group does not run, in a partitioned cluster.
+//! Checks slot ownership when a command is applied, in a partitioned cluster.
 //!
-//! The node that takes a command routes it, but a split may come between that and the command's position in the log.
-//! So every replica checks again there. What belongs to another group by then changes nothing, and goes back to its
-//! client's node, which forwards it.
+//! The node that accepts a command routes it, but a split may commit before the command does. So every replica checks
+//! again at the command's log position. A command whose slot has moved changes nothing, and is returned to its client's
+//! node, which forwards it.
 
 use crate::command::{mutation, placement, placement_error};
 use crate::config::Durability;
@@ -19,13 +19,13 @@ use super::worker::Shard;
 #[derive(Debug)]
 pub struct Forward {
     pub caller: Caller,
-    /// It names a slot.
+    /// Determines the target slot.
     pub placement: Placement,
     /// As a mutation. Empty for a command that cannot be forwarded: its client gets `MOVED`.
     pub command: Vec<u8>,
     pub level: Durability,
-    /// The group that handed it back during an undecided split. After an abort its connection's later commands may have
-    /// run there, so it must not.
+    /// The group that returned the command during an undecided split. The command must not run there after an abort,
+    /// because its connection's later commands may already have.
     pub frozen_in: Option<u16>,
 }
 
@@ -60,7 +60,7 @@ impl Shard {
         (!placed.is_within(slots)).then_some(placed)
     }
 
-    /// Answers a command that is [misplaced](Shard::misplaced), or has it forwarded.
+    /// Rejects a [misplaced](Shard::misplaced) command, or has it forwarded.
     #[cold]
     pub(super) fn reject_misplaced(
         &mut self,
@@ -78,7 +78,7 @@ impl Shard {
             let error = placement_error(placed);
             return host.reply(command.origin, caller, &mut |out| encode_error(&error, out));
         }
-        // Expiry and eviction are each group's own business.
+        // Each group expires and evicts its own keys.
         if caller.client == INTERNAL_CLIENT && placed != Placement::Shared {
             return;
         }
@@ -124,7 +124,7 @@ impl Shard {
         }
     }
 
-    /// The slots that it serves. `None` while a split or a bootstrap is unfinished, or has left a key behind.
+    /// The slots that the group serves. `None` while a split or bootstrap is unfinished, or an unowned key remains.
     pub fn converged_slots(&self) -> Option<SlotRange> {
         let (catalog, slots) = (&self.catalog, self.catalog.slots());
         let mut entries = self.keyspace.databases().flat_map(|db| db.table().iter());
@@ -147,7 +147,7 @@ fn unblock_reason(placed: Placement) -> UnblockReason {
     }
 }
 
-/// Has the client of a waiter redirected, and leaves nobody for the shard to answer.
+/// Redirects a waiter's client, and marks the caller as internal so that the shard's reply is discarded.
 pub(super) fn redirect(waiter: &mut Waiter, placed: Placement, host: &mut impl Host) {
     host.misrouted(waiter.origin, Forward::redirect(waiter.caller, placed));
     waiter.caller.client = INTERNAL_CLIENT;

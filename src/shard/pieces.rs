@@ -33,7 +33,7 @@ pub struct Pieces {
 /// [`Pieces`] on their way to the collector.
 pub struct Results {
     delivery: Arc<Delivery>,
-    /// The batch's place among the delivery's parts, and the commands before it.
+    /// The batch's index among the delivery's parts, and the number of commands before it.
     part: usize,
     ordinal: u32,
     from: usize,
@@ -66,7 +66,7 @@ impl<'p> Reader<'p> {
 }
 
 impl Shard {
-    /// Runs this shard's piece of a command. `args` has its own units only.
+    /// Runs this shard's piece of a command. `args` has only this shard's keys, pairs or queued commands.
     #[inline]
     pub(super) fn run_piece(
         &mut self,
@@ -86,7 +86,7 @@ impl Shard {
             };
             self.apply_wait_update(&update, command.caller.map(|_| command.id), host);
             if self.waiting.holds.has(command.id) {
-                // Until the collector knows that it has to wait.
+                // Keep the hold open until the collector knows about it.
                 self.waiting.holds.add(command.id);
                 self.pieces.woke.push(command.id.1);
             }
@@ -143,7 +143,7 @@ impl Shard {
                     Some((spec, db, args)) => {
                         keep(&run_queued(&mut context, spec, db, args, &mut listener))
                     }
-                    // Each queued command draws once, wherever it runs.
+                    // Each queued command consumes one random number, wherever it runs.
                     None => drop(context.rng.number()),
                 }
             }
@@ -162,7 +162,7 @@ impl Shard {
         host.wrote_bytes(self.pieces.replies.len() - before);
     }
 
-    /// This shard has run its worklist of the part at the cursor.
+    /// Sends the results to the collector, after this shard has run its worklist for the current part.
     pub(super) fn send_pieces(
         &mut self,
         delivery: &Arc<Delivery>,

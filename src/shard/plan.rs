@@ -24,7 +24,7 @@ pub struct Routing {
 }
 
 impl Routing {
-    /// Where nobody observes changes.
+    /// Routing for a node on which nothing observes changes.
     pub fn unobserved(layout: Layout) -> Routing {
         Routing {
             layout,
@@ -59,7 +59,7 @@ pub struct Plan {
 /// A command in a worklist.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Item {
-    /// Bytes into the batch's writes, or into its reads.
+    /// Byte offset into the batch's writes, or into its reads.
     pub at: u32,
     /// Commands before it in the batch, with and without the reads.
     pub ordinal: u32,
@@ -67,18 +67,18 @@ pub(super) struct Item {
     pub work: Work,
 }
 
-/// What a shard does about a command.
+/// A shard's role in a command.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Work {
-    /// All keys are this shard's.
+    /// All keys are on this shard.
     Unsplit,
-    /// It runs the command on its own keys, whose arguments are at these spans.
+    /// The shard runs the command on its own keys, whose arguments are at these spans.
     Piece { split: u32, start: u32, end: u32 },
-    /// It lends its keys to this shard, or runs the command if it is that shard.
+    /// The shard lends its keys to `coordinator`, or runs the command if it is the coordinator.
     Loan { coordinator: u8 },
     /// A script whose keys are in one slot, of shard `home`.
     Script { name: u32, home: u8 },
-    /// It finds out at the command's position.
+    /// The role is determined at the command's log position.
     Unplanned,
 }
 
@@ -133,7 +133,7 @@ impl Plan {
                 is_read || !routing.keeps_change_order,
                 &mut spans,
             ) else {
-                // Every shard stops at it, and reports it.
+                // The command is malformed. Every shard stops at it and reports a fault.
                 planner.push_all(item);
                 break;
             };
@@ -212,7 +212,7 @@ impl Planner {
         Some(head.length)
     }
 
-    /// Routes a command in pieces, or whole if one shard has all its keys. `None` if it does not divide.
+    /// Routes a command in pieces, or unsplit if one shard has all its keys. `None` if it cannot be split.
     fn split(&mut self, item: Item, spec: &Spec, args: Args<'_>) -> Option<()> {
         let kind = Split::of(spec, args)?;
         let (first, step) = kind.units();

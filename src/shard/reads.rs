@@ -5,7 +5,7 @@ use super::execute::{Command, Host};
 use super::router::Fences;
 use super::worker::Shard;
 
-/// A read that waits.
+/// A direct read that waits for a fence or a lent key.
 pub(super) struct HeldRead {
     origin: usize,
     caller: Caller,
@@ -19,7 +19,7 @@ impl Shard {
         self.fences = fences;
     }
 
-    /// Whether a read that begins now has to wait for a delivery, or behind reads that do.
+    /// Whether a new read must wait for a delivery, or queue after reads that do.
     #[inline]
     pub fn is_fenced(&self) -> bool {
         self.fences.of(self.id) > self.finished || !self.fenced_reads.is_empty()
@@ -45,7 +45,7 @@ impl Shard {
         self.fenced_reads.push_back((self.fences.of(self.id), read));
     }
 
-    /// Answers a read at once, or holds it.
+    /// Runs a direct read immediately, or holds it.
     pub fn read(
         &mut self,
         origin: usize,
@@ -71,7 +71,7 @@ impl Shard {
         }
     }
 
-    /// Runs the reads whose keys have come home.
+    /// Runs the held reads whose keys have been returned.
     pub(super) fn run_held_reads(&mut self, now_ms: u64, host: &mut impl Host) {
         for _ in 0..self.held_reads.len() {
             if let Some(read) = self.held_reads.pop_front() {

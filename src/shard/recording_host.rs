@@ -1,4 +1,4 @@
-//! Stands between a command and its host: keeps the reply back, and notes what may serve a waiter.
+//! Wraps a command's host to buffer the reply and record the keys that may unblock a waiter.
 
 use crate::acl::User;
 use crate::command::{ChangeOrigin, Denied, Fanout, Group, Listener, Spec};
@@ -13,8 +13,8 @@ use super::execute::Host;
 use super::loan::ShardMessage;
 use super::waiting::ReadyKeys;
 
-/// Behind any other event nobody finds more than before. Who reads a stream for a group is told that the key
-/// is gone.
+/// The events that can unblock a waiter. Deletions are included because a consumer group's reader gets an error when
+/// its stream is deleted.
 const MAKES_READY: Events = Events::of(&[
     Event::Created,
     Event::Written,
@@ -25,10 +25,10 @@ const MAKES_READY: Events = Events::of(&[
     Event::Swapped,
 ]);
 
-/// What a command does while somebody waits, or may have to.
+/// The host for a command that may block, or that runs while clients are blocked.
 pub(super) struct RecordingHost<'h, H> {
     host: &'h mut H,
-    /// Null says that it waits: then it is counted when that ends.
+    /// A null reply means that the command blocks. Its statistics are then recorded when the wait ends.
     may_wait: bool,
     pub reply: Option<Vec<u8>>,
     pub ready: Vec<ReadyKeys>,
@@ -44,7 +44,7 @@ impl<'h, H: Host> RecordingHost<'h, H> {
         }
     }
 
-    /// Whether the command found nothing and is to wait.
+    /// Whether the command found nothing and must block.
     pub fn has_to_wait(&self) -> bool {
         let null: [&[u8]; 3] = [b"*-1\r\n", b"$-1\r\n", b"_\r\n"];
         let is_null = |reply: &Vec<u8>| null.contains(&&reply[..]);
@@ -86,7 +86,7 @@ impl<H: Host> Host for RecordingHost<'_, H> {
         let may_serve = spec.may_serve_waiters();
         let may_end_wait = |change: &&Change| match change.event {
             Event::Expired => true,
-            // What was there may have been a stream.
+            // The previous value may have been a stream.
             Event::Written | Event::Removed => may_serve || spec.group != Group::Stream,
             _ => may_serve,
         };

@@ -1,7 +1,7 @@
-//! A keyspace replaced by its part of another node's checkpoint, at one delivery.
+//! Replaces a shard's keyspace with its part of another node's checkpoint.
 //!
-//! From the shard's own begin on, whatever reads waits. The old keyspace goes first: both at once
-//! may not fit into memory. Deliveries behind this one run when every shard has its part.
+//! Reads wait from the moment the shard starts. The old keyspace is dropped first, because both may not fit in memory.
+//! Later deliveries run once every shard has loaded its part.
 
 use std::sync::Arc;
 
@@ -11,27 +11,27 @@ use super::execute::Host;
 use super::unowned::DropProgress;
 use super::worker::Shard;
 
-/// What a turn of the replacement came to.
+/// The result of [`Shard::replace_step`].
 pub enum ReplaceStep {
     /// Nothing is being replaced.
     Idle,
-    /// A chunk was taken in.
+    /// A chunk was loaded.
     Chunk,
-    /// There is nothing to take in: go on when the supply is ready for this shard.
+    /// No chunk is available. Resume when the reader is ready for this shard.
     Pending(Arc<SnapshotReader>),
-    /// The new keyspace is whole, on every shard, and work goes on; or the shard has a fault.
+    /// Every shard has loaded its part and work resumes, or this shard has a fault.
     End,
 }
 
 impl Shard {
-    /// Gives the old keyspace away and lets everything wait, unless that is done or keys are
-    /// lent: those would come home into the new one.
+    /// Drops the old keyspace and blocks all work. Does nothing if already started, or while keys are lent: they would
+    /// be returned into the new keyspace.
     pub(super) fn start_replace(&mut self) {
         if self.replacing || !self.lent.is_empty() {
             return;
         }
         self.replacing = true;
-        // Its checkpoint was given up: the one that comes is newer.
+        // The checkpoint being captured was abandoned for the newer incoming one.
         self.capture = None;
         self.drop_progress = DropProgress::default();
         drop(self.keyspace.take());
@@ -42,14 +42,13 @@ impl Shard {
         self.replacing
     }
 
-    /// The log index at which that happens.
+    /// The log index of the checkpoint being installed.
     pub fn replaced_at(&self) -> Option<u64> {
         let front = self.stream.front().filter(|_| self.replacing);
         front.map(|delivery| delivery.index)
     }
 
-    /// Takes the next chunk in, if there is one; behind the last one on every shard, goes on with
-    /// what waited.
+    /// Loads the next chunk, if one is available. Resumes the blocked work once all shards are done.
     pub fn replace_step(&mut self, now_ms: u64, host: &mut impl Host) -> ReplaceStep {
         if !self.replacing || self.fault.is_some() {
             return ReplaceStep::Idle;

@@ -1,4 +1,4 @@
-//! Decides which shards get a delivery, and fences reads behind the commands that run in pieces.
+//! Decides which shards get a delivery, and makes direct reads wait for the commands that run in pieces.
 //!
 //! The shards run their pieces of a command at different times and lock nothing. A read that bypasses the log could
 //! therefore see one half of an `MSET`, or contradict the order that an `MGET` has seen. So before any shard gets such
@@ -30,7 +30,7 @@ impl Fences {
     }
 }
 
-/// Used on the Raft core.
+/// Routes deliveries to shards. Runs on the Raft core.
 pub struct Router {
     shards: usize,
     fences: Fences,

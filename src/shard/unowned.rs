@@ -1,12 +1,12 @@
 //! Drops the keys of other groups in the background, between `__allowdrop` and `__dropped` in the log.
 //!
-//! Replicas go at their own pace. They cannot diverge by it:
-//! - Nothing in the log reaches such a key. A command that names one is turned away (`ownership.rs`), and scripts and
-//!   custom commands are held to their slots. `DBSIZE` counts them, but no write can depend on its reply.
-//! - Digests leave them out meanwhile.
+//! Each replica drops at its own pace, which cannot cause divergence:
+//! - No logged command touches such a key. A command that names one is rejected (`ownership.rs`), and scripts and
+//!   custom commands are confined to their slots. `DBSIZE` counts them, but no write can depend on its reply.
+//! - Digests exclude them meanwhile.
 //! - `__dropped` waits until the shard is done, so no later state has any.
 //!
-//! The cursor is not stored. A shard that loads a checkpoint scans what that still has.
+//! The cursor is not persisted. A shard that loads a checkpoint scans from the start.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::slot::SlotRange;
 use super::execute::Host;
 use super::worker::Shard;
 
-/// How far a shard has come with the drop that its catalog allows.
+/// A shard's progress in dropping unowned keys.
 #[derive(Default)]
 pub(super) struct DropProgress {
     cursor: DropCursor,
@@ -26,19 +26,19 @@ pub(super) struct DropProgress {
 }
 
 impl Shard {
-    /// Whether it may drop keys, and has not finished.
+    /// Whether a drop is allowed and unfinished.
     #[inline]
     pub(super) fn is_dropping(&self) -> bool {
         self.catalog.allows_drop() && !self.drop_progress.cursor.is_at_end()
     }
 
-    /// The slots that it serves, if it has no keys outside them.
+    /// The group's slots, if this shard has no keys outside them.
     pub fn clean_slots(&self) -> Option<SlotRange> {
         let is_clean = !self.catalog.has_unowned_keys() || self.drop_progress.cursor.is_at_end();
         is_clean.then(|| self.catalog.slots())
     }
 
-    /// The time until the next step; `None` without a drop, or while something else has to go first.
+    /// The time until the next step; `None` if there is no drop, or it is blocked.
     #[inline]
     pub fn next_drop_in(&self) -> Option<Duration> {
         if !self.is_dropping() || self.is_lent() || self.replacing || self.is_capture_lagging() {
@@ -66,7 +66,7 @@ impl Shard {
         true
     }
 
-    /// Drops the remaining keys without pauses. Returns false if the turn is over first.
+    /// Drops the remaining keys without pauses. Returns false if the iteration's budget runs out first.
     #[cold]
     pub(super) fn finish_drop(&mut self, host: &mut impl Host) -> bool {
         while self.is_dropping() {

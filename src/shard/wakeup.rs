@@ -1,4 +1,4 @@
-//! What happens to those who wait besides commands: they are called, their time is over, they leave.
+//! Wakes blocked clients, and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
 
 use crate::acl::User;
 use crate::clock;
@@ -17,8 +17,8 @@ use super::waiting::{
 use super::worker::Shard;
 
 impl Shard {
-    /// Waiters take and leave their places in this shard's lines, and whoever may be served now is called.
-    /// The command at `hold` waits for those.
+    /// Applies `update` to this shard's wait queues, and wakes the waiters that can now be served. The reply of the
+    /// command `hold` is held for them.
     pub(super) fn apply_wait_update(
         &mut self,
         update: &WaitUpdate,
@@ -51,7 +51,7 @@ impl Shard {
         }
     }
 
-    /// Calls as many of a key's line as its value may serve.
+    /// Wakes as many of a key's waiters as its value can serve.
     fn check_key(&mut self, key: Key, hold: Option<CommandId>, host: &mut impl Host) {
         if self.waiting.queues.is_empty() {
             return;
@@ -88,7 +88,7 @@ impl Shard {
             Wake::Now => {}
             Wake::Fail(error) => self.waiting.waiters.fail_if_unserved(waiter, error),
             Wake::After(delay_ms) => {
-                // Never a part of a millisecond too early.
+                // Round up, so that the timer never fires early.
                 let retry_at_ms = clock::monotonic_ms().saturating_add(delay_ms + 1);
                 return self.waiting.waiters.retry_by(waiter, retry_at_ms);
             }
@@ -98,19 +98,19 @@ impl Shard {
         }
     }
 
-    /// What was called for the command at `id` is counted: `on_release` follows once all of that is answered,
-    /// which may be now.
+    /// Drops the caller's count on the hold `id`, after all woken waiters were added to it. `on_release` runs when the
+    /// count reaches zero, which may be now.
     pub(super) fn seal_hold(&mut self, id: CommandId, on_release: OnRelease, host: &mut impl Host) {
         self.waiting.holds.set_on_release(id, on_release);
         self.release_hold(id, host);
     }
 
-    /// One less is waited for by the command at `id`.
+    /// Decrements this shard's hold `id`.
     pub(super) fn release_hold(&mut self, id: CommandId, host: &mut impl Host) {
         self.release_holds(vec![HoldId { shard: self.id, id }], host);
     }
 
-    /// One that was called for each of these is answered, or waits on.
+    /// Decrements each of `holds`, because a woken waiter got its reply or blocked again.
     pub(super) fn release_holds(&mut self, mut holds: Vec<HoldId>, host: &mut impl Host) {
         while let Some(HoldId { shard, id }) = holds.pop() {
             if shard != self.id {
@@ -127,7 +127,7 @@ impl Shard {
         }
     }
 
-    /// Looks at every key that is waited for: the keyspace is another one.
+    /// Checks every key that has waiters, after the keyspace was replaced.
     pub(super) fn check_all_keys(&mut self, host: &mut impl Host) {
         self.waiting.unchecked.clear();
         for key in self.waiting.queues.keys(None) {
@@ -135,7 +135,7 @@ impl Shard {
         }
     }
 
-    /// Acts on what other shards told, before anything more runs here.
+    /// Handles the wait messages from other shards. Must be called before any further command runs.
     pub(super) fn handle_wait_messages(&mut self, host: &mut impl Host) {
         for message in std::mem::take(&mut self.waiting.inbox) {
             match message {
@@ -167,13 +167,13 @@ impl Shard {
         }
     }
 
-    /// The next command to be proposed for a waiter. To be followed by its place in the log, or
+    /// The next command to propose for a woken waiter. The caller must get it delivered, or call
     /// [`Shard::retry_rejected`].
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         self.waiting.waiters.next_retry(is_paused)
     }
 
-    /// The command of a waiter was refused. Without an `error` it is certainly not in the log, and will
+    /// Handles the rejection of a waiter's retry. Without an `error`, the command is certainly not in the log and will
     /// be proposed again.
     pub fn retry_rejected(&mut self, id: WaiterId, error: Option<Error>, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
@@ -186,7 +186,7 @@ impl Shard {
             }
             return self.remove_waiter(id, &UnblockReason::Failed(error), host);
         }
-        // Nobody waits for a leader because somebody else does.
+        // Release the held replies: other clients must not wait for a leader on this waiter's account.
         let holds = std::mem::take(&mut waiter.holds);
         match waiter.take_unblock_reason(clock::monotonic_ms()) {
             Some(reason) => self.remove_waiter(id, &reason, host),
@@ -195,7 +195,7 @@ impl Shard {
         self.release_holds(holds, host);
     }
 
-    /// The command of a waiter is on the disk of every voter, or may not be, with an error that says so.
+    /// Records that every voter has persisted a waiter's retry or, with an `error`, that this is uncertain.
     pub fn retry_acked_by_all(
         &mut self,
         id: WaiterId,
@@ -213,7 +213,7 @@ impl Shard {
         self.release_holds(vec![HoldId { shard: self.id, id }], host);
     }
 
-    /// Ends a wait: now, or when the waiter's command has come back with nothing.
+    /// Ends a wait immediately or, if a retry is in flight, when that retry finds nothing.
     pub fn end_wait(&mut self, id: WaiterId, reason: UnblockReason, host: &mut impl Host) {
         match self.waiting.waiters.get_mut(id) {
             Some(waiter) if waiter.stage == WaiterStage::InFlight => {
@@ -235,7 +235,7 @@ impl Shard {
         }
     }
 
-    /// The user of a waiter is this from now on. Where he may not ask for that, the wait ends.
+    /// Checks a waiter's command against its changed ACL `user`, and ends the wait if it is now denied.
     pub fn recheck_wait_acl(&mut self, id: WaiterId, user: &User, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.get_mut(id) else {
             return;
@@ -251,7 +251,7 @@ impl Shard {
         }
     }
 
-    /// Ends the waits whose time is over, and calls those that may find something by now.
+    /// Ends the waits that have timed out, and wakes the waiters whose retry timer is due.
     pub fn end_waits_due(&mut self, host: &mut impl Host) {
         if self.is_demoted() {
             for id in self.waiting.waiters.take_demoted() {
@@ -262,14 +262,14 @@ impl Shard {
         self.waiting.waiters.wake_due(now_ms);
         while let Some(id) = self.waiting.waiters.pop_timed_out(now_ms) {
             let waiter = self.waiting.waiters.get_mut(id);
-            // Else its command sees it when it comes back.
+            // With a retry in flight, the timeout is checked when the retry is applied.
             if waiter.is_some_and(|waiter| waiter.stage != WaiterStage::InFlight) {
                 self.remove_waiter(id, &UnblockReason::TimedOut, host);
             }
         }
     }
 
-    /// When the next wait's time is over, on the steady clock.
+    /// The next wait timeout or retry time, on the steady clock.
     #[inline]
     pub fn next_wait_due_ms(&self) -> Option<u64> {
         match self.is_demoted() {
@@ -278,13 +278,13 @@ impl Shard {
         }
     }
 
-    /// Whether the cluster has begun to follow another server since somebody began to wait.
+    /// Whether the cluster has become a replica of another server since a client blocked.
     #[inline]
     fn is_demoted(&self) -> bool {
         self.waiting.waiters.any_on_primary() && self.catalog.has_active_source()
     }
 
-    /// How many keys are waited for, and how many clients with a timeout have their home here.
+    /// The number of keys with waiters, and the number of this shard's waiters that have a timeout.
     pub fn wait_counts(&self) -> (usize, usize) {
         (
             self.waiting.queues.len(),
@@ -292,7 +292,7 @@ impl Shard {
         )
     }
 
-    /// Answers a waiter that has nothing under way, and has it leave every line.
+    /// Replies to a waiter that has no retry in flight, and removes it from all wait queues.
     fn remove_waiter(&mut self, id: WaiterId, reason: &UnblockReason, host: &mut impl Host) {
         let Some(waiter) = self.waiting.waiters.remove(id) else {
             return;
@@ -321,7 +321,7 @@ impl Shard {
     }
 }
 
-/// Lets a reply go. Answers who waited for that.
+/// Sends a held reply. Returns the holds that waited for it.
 fn send_held_reply(held_reply: HeldReply, host: &mut impl Host) -> Vec<HoldId> {
     if let Some(index) = held_reply.index {
         host.served_at(held_reply.origin, &held_reply.caller, index);
@@ -332,7 +332,6 @@ fn send_held_reply(held_reply: HeldReply, host: &mut impl Host) -> Vec<HoldId> {
     held_reply.holds
 }
 
-/// The shard of a key.
 fn shard_of_key(key: &[u8], shards: usize) -> usize {
     match shards {
         1 => 0,
@@ -340,7 +339,7 @@ fn shard_of_key(key: &[u8], shards: usize) -> usize {
     }
 }
 
-/// What a waiter is told whose wait ends without a key.
+/// Builds the reply for a waiter that is unblocked without being served.
 pub(super) fn unserved_reply(
     mut waiter: Waiter,
     reason: &UnblockReason,
@@ -365,7 +364,7 @@ pub(super) fn unserved_reply(
     }
 }
 
-/// Counts a command that did nothing but wait.
+/// Records command statistics for a blocking command that was never served.
 fn record_stats(waiter: &Waiter, reply: &Reply<'_>, host: &mut impl Host) {
     let mut spans = Vec::new();
     let head = mutation::head(&waiter.command);

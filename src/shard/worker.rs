@@ -1,7 +1,7 @@
-//! The shard's stream: deliveries run in order, stopping where a loan is awaited.
+//! The shard and its delivery queue: deliveries run in order, and stall while a loan is outstanding.
 //!
-//! What waits here is bounded by what connections may submit, and by back-pressure on the log: an entry
-//! counts until every shard has dropped its payload, so nothing may keep a slice of it.
+//! The queue is bounded by what connections may submit, and by back-pressure on the log. An entry counts until every
+//! shard has dropped its payload, so nothing may keep a slice of it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,10 +44,10 @@ pub struct Shard {
     pub(super) shards: usize,
     pub(super) keyspace: Keyspace,
     pub(super) catalog: Arc<Catalog>,
-    /// The catalog as the command that runs now leaves it, where it changes it.
+    /// The new catalog, if the current command has changed it.
     pub(super) changed_catalog: Option<Arc<Catalog>>,
     pub(super) sink: ChangeSink,
-    /// What reads draw from.
+    /// The random generator for reads.
     pub(super) rng: Rng,
     pub(super) stream: VecDeque<Arc<Delivery>>,
     /// Where the first delivery of the stream stopped.
@@ -55,13 +55,13 @@ pub struct Shard {
     /// Log index up to which everything has run.
     pub(super) applied: u64,
     pub(super) lent: HashSet<(u8, Vec<u8>), RandomState>,
-    /// Held as a whole until released: everything is lent, or a command runs on every shard.
+    /// The command that blocks the whole shard: it borrowed the keyspace, or it runs on every shard.
     pub(super) held: Option<LoanId>,
-    /// Loans that came, by command, with the shard they are from and whether somebody waits there.
+    /// Received loans by command, each with its lender and whether that has waiters.
     pub(super) loans: HashMap<LoanId, Vec<(usize, Loan, bool)>>,
-    /// All keyspaces are here, for commands that may touch any key and follow each other.
+    /// Set while this shard holds all keyspaces, for consecutive commands that may touch any key.
     pub(super) gathered: Option<Gathered>,
-    /// Up to here, such commands have run on another shard while this one's keyspace was there.
+    /// Commands up to this one already ran on the shard that borrowed this keyspace.
     pub(super) skip_through: Option<LoanId>,
     pub(super) partial_replies: HashMap<LoanId, Vec<Reply<'static>>>,
     /// The results of this shard's pieces of the part at the cursor.
@@ -78,7 +78,7 @@ pub struct Shard {
     /// Id of the last delivery that has run.
     pub(super) finished: u64,
     pub(super) waiting: WaitState,
-    /// Keys that were looked at when room was to be made.
+    /// Eviction candidates sampled earlier.
     pool: EvictionPool,
     compaction: Compaction,
     pub(super) drop_progress: DropProgress,
@@ -87,15 +87,15 @@ pub struct Shard {
     pub(super) capture_end: Option<Result<(), String>>,
     /// The keyspace is being replaced: it is neither the old one nor the new.
     pub(super) replacing: bool,
-    /// The turn was over before the deliveries were.
+    /// The iteration's budget ran out with deliveries left.
     pub(super) interrupted: bool,
     pub(super) spans: Vec<Span>,
-    /// The cluster follows another server: of the delivery that runs, what clients write is refused, by
-    /// the rules of this cluster version.
+    /// Set if the cluster is a replica during the current delivery. Client writes are then rejected by the rules of
+    /// this cluster version.
     read_only_version: Option<u16>,
     /// In a partitioned cluster, the slots that this group serves during the delivery that runs.
     pub(super) served_slots: Option<SlotRange>,
-    /// Stands in where the log holds what this version cannot run: the node must stop.
+    /// Set if the log holds something that this version cannot run. The node must stop.
     pub(super) fault: Option<String>,
 }
 
@@ -103,24 +103,25 @@ pub struct Shard {
 pub(super) struct Cursor {
     pub(super) has_started: bool,
     pub(super) part: usize,
-    /// The place in the part's callers, or in this shard's worklist; and the first item that was not prefetched.
+    /// The index into the part's callers, or into this shard's worklist; and the first item not yet prefetched.
     pub(super) item: usize,
     pub(super) prefetched: usize,
-    /// With one shard: bytes into the part's commands, and into its reads.
+    /// With one shard: byte offsets into the part's commands and reads.
     pub(super) command: usize,
     pub(super) read: usize,
-    /// Commands of the delivery, with and without the reads: before this one, or before the part in a worklist.
+    /// The number of the delivery's commands, and of its writes, before this command (with worklists: before this
+    /// part).
     pub(super) ordinal: u32,
     pub(super) writes: u32,
     /// The command at the cursor ran here already and waits for the other shards.
     pub(super) ran: bool,
 }
 
-/// What became of a command.
+/// The result of trying to run a command.
 #[derive(PartialEq, Eq)]
 pub(super) enum Step {
     Done,
-    /// It waits for another shard.
+    /// The command waits for another shard.
     Stalled,
 }
 
@@ -190,17 +191,17 @@ impl Shard {
         self.applied
     }
 
-    /// Why the shard cannot go on, if it cannot.
+    /// The fatal error that stopped the shard, if any.
     pub fn fault(&self) -> Option<&str> {
         self.fault.as_deref()
     }
 
-    /// Deliveries that have not run to their end.
+    /// The number of unfinished deliveries.
     pub fn backlog(&self) -> usize {
         self.stream.len()
     }
 
-    /// Whether deliveries wait for nothing but the next turn.
+    /// Whether deliveries are ready to continue in the next iteration.
     #[inline]
     pub fn is_interrupted(&self) -> bool {
         self.interrupted
@@ -218,8 +219,8 @@ impl Shard {
         self.held.is_some()
     }
 
-    /// Whether all keys are held: a command that every shard runs has run here, and not
-    /// everywhere; or everything is lent, or being replaced.
+    /// Whether all keys are blocked: an all-shard command has run here but not on every shard, or the keyspace is lent
+    /// or being replaced.
     #[inline]
     pub(super) fn is_held(&self) -> bool {
         self.held.is_some() || self.cursor.ran || self.replacing
@@ -232,7 +233,7 @@ impl Shard {
         }
     }
 
-    /// Runs deliveries until all are through, one waits for another shard, or the turn is over.
+    /// Runs deliveries until all are done, one waits for another shard, or the iteration's budget is spent.
     pub fn run(&mut self, host: &mut impl Host) {
         self.interrupted = false;
         while let Some(delivery) = self.stream.front().cloned() {
@@ -243,7 +244,7 @@ impl Shard {
                 return;
             }
             if delivery.replace.is_some() {
-                // It goes on, to its end, with `replace_turn`.
+                // `replace_step` completes this delivery.
                 return self.start_replace();
             }
             host.set_delivery(Some(&delivery));
@@ -263,7 +264,7 @@ impl Shard {
         }
     }
 
-    /// The first delivery of the stream has run.
+    /// Removes the first delivery, which has run, and advances the applied index.
     pub(super) fn end_delivery(&mut self) {
         if let Some(delivery) = self.stream.pop_front() {
             self.advance_applied(delivery.index);
@@ -272,7 +273,7 @@ impl Shard {
         self.cursor = Cursor::default();
     }
 
-    /// Tells the digest of a part of the keyspace. False while keys are lent: they belong to it.
+    /// Reports the digest of a slice of the keyspace. Returns false while keys are lent, since it must include them.
     fn report_digest(&mut self, index: u64, slice: OrderSlice, host: &mut impl Host) -> bool {
         if !self.lent.is_empty() {
             return false;
@@ -287,8 +288,8 @@ impl Shard {
         true
     }
 
-    /// Has accesses recorded as the eviction policy needs them. Where the keyspace is lent, the next call
-    /// does it.
+    /// Configures access recording for the eviction policy. If the keyspace is lent, the next call takes effect
+    /// instead.
     pub fn record_accesses(&mut self) {
         let eviction = self.catalog.eviction();
         let recording = match eviction.policy.map(|policy| policy.order) {
@@ -302,15 +303,15 @@ impl Shard {
         self.keyspace.record_accesses(recording);
     }
 
-    /// Takes a sample of the keys that were read since the last call, with their databases; begins to take
-    /// one where they `enabled`.
+    /// Takes the sample of keys read since the last call, with their databases. `enabled` turns further sampling on or
+    /// off.
     pub fn take_reads(&mut self, enabled: bool) -> Vec<(u8, Box<[u8]>)> {
         self.sink.reads.is_enabled = enabled;
         self.sink.reads.take()
     }
 
-    /// Looks for keys whose removal frees `bytes` bytes, as the policy has it. None where the keyspace is
-    /// lent to another shard.
+    /// Selects keys to evict by the policy, to free `bytes` bytes. Selects none while the keyspace is lent or being
+    /// replaced.
     pub fn find_victims(&mut self, bytes: u64, now_ms: u64) -> Victims {
         if self.is_lent() || self.replacing {
             return Victims::default();
@@ -322,7 +323,7 @@ impl Shard {
             .find_victims(&mut self.pool, eviction, bytes, now_ms, next_seed)
     }
 
-    /// Moves keys together where much memory is free between them. About 0.1 ms for each of `parts`.
+    /// Defragments keys in sparsely used memory. Takes about 0.1 ms for each of `parts`.
     pub fn compact(&mut self, now_ms: u64, parts: usize) {
         // A drop would free what was moved, and leave new holes.
         if !self.is_lent() && !self.replacing && !self.catalog.allows_drop() {
@@ -331,7 +332,7 @@ impl Shard {
         }
     }
 
-    /// The context of a read on this shard, for the core that holds connection and shard alike.
+    /// The context for a read whose connection is on this shard's core.
     #[inline]
     pub fn context(&mut self, db: usize, now_ms: u64, resp3: bool) -> Context<'_> {
         Context {
@@ -358,7 +359,7 @@ impl Shard {
         }
     }
 
-    /// Takes a message of another shard. What it set free goes on with [`Shard::resume`].
+    /// Receives a message from another shard. [`Shard::resume`] runs the work that it unblocks.
     pub fn receive(&mut self, message: ShardMessage) {
         let was_held = self.held.is_some();
         match message {
@@ -404,7 +405,7 @@ impl Shard {
         }
     }
 
-    /// Runs deliveries, and the reads that were held, as far as they may now.
+    /// Runs the deliveries and held reads that are no longer blocked.
     pub fn resume(&mut self, now_ms: u64, host: &mut impl Host) {
         self.reply_to_splits(host);
         self.handle_wait_messages(host);
@@ -439,7 +440,7 @@ impl Shard {
     /// Runs what is left of `delivery`. False when it waits for another shard.
     fn run_delivery(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
         if !std::mem::replace(&mut self.cursor.has_started, true) {
-            // The same for every shard: what the delivery itself changes counts from the next one on.
+            // Fixed per delivery so that all shards agree: a catalog change takes effect with the next delivery.
             self.read_only_version = self
                 .catalog
                 .has_active_source()
@@ -535,7 +536,7 @@ impl Shard {
         }
     }
 
-    /// Whether the command is a client's write while the cluster follows another server.
+    /// Whether the command is a client's write while the cluster is a replica of another server.
     #[inline]
     pub(super) fn is_refused(&self, command: &Command<'_>) -> bool {
         self.read_only_version.is_some_and(|version| {
@@ -570,7 +571,7 @@ impl Shard {
 // Indexes may repeat, since reads and checkpoints run between entries, and may have gaps: blank entries are not
 // delivered, and a checkpoint install skips entries.
 impl Shard {
-    /// Takes a delivery; it runs with [`Shard::run`].
+    /// Queues a delivery for [`Shard::run`].
     ///
     /// # Panics
     /// If its index is lower than that of the previous delivery or of the loaded checkpoint.
@@ -592,7 +593,8 @@ impl Shard {
 }
 
 impl Shard {
-    /// Takes what was written down since the last call, while the host asks for that.
+    /// Takes the commands recorded for Redis replicas since the last call. They are recorded only at the host's
+    /// request.
     pub fn take_propagated(&mut self) -> Propagated {
         std::mem::take(&mut self.sink.propagated)
     }

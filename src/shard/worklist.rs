@@ -42,7 +42,7 @@ impl Shard {
         )
     }
 
-    /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next turn.
+    /// Runs what is left of `delivery`. Returns false if it waits for another shard or the next iteration.
     pub(super) fn run_worklists(&mut self, delivery: &Arc<Delivery>, host: &mut impl Host) -> bool {
         while let Some(part) = delivery.parts.get(self.cursor.part) {
             let plan = self.plan_of(delivery, part);
@@ -79,7 +79,7 @@ impl Shard {
         true
     }
 
-    /// Prefetches the keys of the next items. Returns how many items that were.
+    /// Prefetches the keys of the next items. Returns the number of items covered.
     fn prefetch_worklist(&self, delivery: &Delivery, part: &Part, plan: &Plan) -> usize {
         let (mut keys, mut count, mut items) = ([(0, &[][..]); PREFETCH_BATCH], 0, 0);
         for item in &plan.worklist(self.id)[self.cursor.item..] {

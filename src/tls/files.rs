@@ -1,4 +1,4 @@
-//! Certificates and keys, as PEM files hold them.
+//! Reads certificates and keys from PEM files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-/// A key that is encrypted and is none of PKCS #8.
+/// The PEM header of a key with legacy (not PKCS #8) encryption.
 const LEGACY_ENCRYPTION: &str = "Proc-Type: 4,ENCRYPTED";
 
 pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
@@ -18,7 +18,7 @@ pub(super) fn path_error(path: &Path, error: &dyn std::fmt::Display) -> String {
 /// The certificates of a file, at least one. Blocks.
 ///
 /// # Errors
-/// What is wrong, with the file's name.
+/// A message that names the file.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
     let found: Vec<_> = found.map_err(|error| path_error(path, &error))?;
@@ -28,10 +28,10 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
     Ok(found)
 }
 
-/// The authorities of a file and of all files of a folder, at least one. Blocks.
+/// Loads the CA certificates in `file` and in all files of `folder`, at least one. Blocks.
 ///
 /// # Errors
-/// What is wrong, with the name of the file or the folder.
+/// A message that names the file or the folder.
 pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
     let mut add = |path: &Path, found: Vec<CertificateDer<'static>>| {
@@ -50,7 +50,7 @@ pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCert
         let mut paths: Vec<PathBuf> = items.flatten().map(|item| item.path()).collect();
         paths.sort();
         for path in paths {
-            // Others lie there as well: lists of what was revoked, notes.
+            // Skip other files, such as revocation lists.
             if let Ok(found) = certificates(&path) {
                 add(&path, found)?;
             }
@@ -62,10 +62,10 @@ pub fn root_store(file: Option<&Path>, folder: Option<&Path>) -> Result<RootCert
     Ok(store)
 }
 
-/// The private key of a file, which may need a password. Blocks; some 0.1 s where it is encrypted.
+/// The private key of a file, which may need a password. Blocks; about 0.1 s if it is encrypted.
 ///
 /// # Errors
-/// What is wrong, with the file's name.
+/// A message that names the file.
 pub fn private_key(path: &Path, password: Option<&str>) -> Result<PrivateKeyDer<'static>, String> {
     let text = fs::read(path).map_err(|error| path_error(path, &error))?;
     if !contains(&text, b"-----BEGIN ENCRYPTED PRIVATE KEY-----") {

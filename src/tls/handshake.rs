@@ -1,4 +1,4 @@
-//! The server's part of one handshake: bytes that came go in, bytes to be sent come out.
+//! The server side of one handshake, without I/O: consumes received bytes and produces bytes to send.
 
 use std::sync::Arc;
 
@@ -10,23 +10,23 @@ use crate::limits::TLS_HANDSHAKE_BYTES_MAX;
 
 use super::session::{Session, append_tls_data};
 
-/// A handshake that is not done.
+/// A handshake in progress.
 pub struct Handshake {
     connection: UnbufferedServerConnection,
     incoming: Vec<u8>,
-    /// To be sent, in order. Whoever sends it takes it out.
+    /// Bytes to send, in order. The caller removes those that it has sent.
     pub outgoing: Vec<u8>,
-    /// What the client has sent behind its part.
+    /// Application data that the client sent after its handshake messages.
     plaintext: Vec<u8>,
     is_done: bool,
     has_failed: bool,
-    /// The client has said that it sends nothing more.
+    /// The client has sent `close_notify`.
     peer_closed: bool,
 }
 
 impl Handshake {
     /// # Errors
-    /// None of the client's making.
+    /// If rustls rejects the configuration; never because of the client.
     pub fn new(server: Arc<ServerConfig>) -> Result<Handshake, String> {
         let connection = UnbufferedServerConnection::new(server);
         Ok(Handshake {
@@ -40,10 +40,10 @@ impl Handshake {
         })
     }
 
-    /// Takes what came. Answers whether the handshake is done, once [`Handshake::outgoing`] is sent.
+    /// Processes received bytes. Returns whether the handshake is complete once [`Handshake::outgoing`] is sent.
     ///
     /// # Errors
-    /// Why it ends here. The client is told by what is in [`Handshake::outgoing`].
+    /// If the handshake fails. [`Handshake::outgoing`] then holds any alert for the client.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<bool, String> {
         if self.has_failed {
             return Err("the handshake has already failed".into());
@@ -52,7 +52,7 @@ impl Handshake {
         let result = self.advance();
         if result.is_err() {
             self.has_failed = true;
-            // The alert that says why. Asked once more for anything else, the library panics.
+            // Fetch only the alert: rustls panics if it is polled further after an error.
             let status = self.connection.process_tls_records(&mut self.incoming);
             if let Ok(ConnectionState::EncodeTlsData(data)) = status.state {
                 append_tls_data(data, &mut self.outgoing);
@@ -103,10 +103,10 @@ impl Handshake {
         }
     }
 
-    /// The connection behind its handshake.
+    /// Converts the completed handshake into a session.
     ///
     /// # Panics
-    /// Where it is not done.
+    /// If the handshake is not complete.
     pub fn into_session(self) -> Session {
         assert!(self.is_done, "no core takes part in a handshake");
         Session::new(

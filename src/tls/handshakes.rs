@@ -1,5 +1,5 @@
-//! The thread on which clients' connections begin. A handshake takes up to a millisecond of a CPU, and many
-//! come at once where clients connect anew: the cores go on serving meanwhile.
+//! The thread that runs clients' TLS handshakes. A handshake takes up to a millisecond of CPU time, and many arrive at
+//! once when clients reconnect, so they are kept off the cores.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,13 +16,13 @@ use crate::sync::Mutex;
 
 use super::{Handshake, Session, Settings};
 
-/// How often a handshake that failed is told of: a scanner begins thousands.
+/// Rate limit for logging failed handshakes: a scanner causes thousands.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Takes a connection whose handshake is done.
+/// Called with a connection whose handshake has completed.
 pub type OnEstablished = Box<dyn FnOnce(TcpStream, Box<Session>) + Send>;
 
-/// Gives clients' connections to the thread. Clones share it; it ends with the last of them.
+/// A handle of the handshake thread, which exits when the last clone is dropped.
 #[derive(Clone)]
 pub struct Handshakes(Arc<Handle>);
 
@@ -30,7 +30,7 @@ struct Handle {
     shared: Arc<Shared>,
     /// Wakes the thread.
     wake_tx: UnixStream,
-    /// The thread's end of it, until there is one.
+    /// The thread's end of the socket pair, until the thread starts.
     wake_rx: Mutex<Option<UnixStream>>,
 }
 
@@ -39,7 +39,7 @@ struct Shared(Mutex<Inbox>);
 struct Inbox {
     server: Arc<ServerConfig>,
     settings: Settings,
-    /// The files are to be read again.
+    /// The certificate and key files must be reloaded.
     needs_reload: bool,
     accepted: Vec<(TcpStream, OnEstablished)>,
     should_stop: bool,
@@ -50,7 +50,7 @@ impl Handshakes {
     /// [`Handshakes::start`].
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// If the settings or the files are invalid.
     pub fn new(settings: Settings) -> Result<Handshakes, String> {
         let server = settings.server()?;
         let (wake_tx, wake_rx) = UnixStream::pair().map_err(|error| error.to_string())?;
@@ -75,7 +75,7 @@ impl Handshakes {
     /// Starts the thread, once.
     ///
     /// # Errors
-    /// There can be no more threads.
+    /// If the thread cannot be spawned.
     pub fn start(&self) -> io::Result<()> {
         let wake_rx = self.0.wake_rx.lock().take();
         if let Some(wake_rx) = wake_rx {
@@ -89,7 +89,7 @@ impl Handshakes {
         Ok(())
     }
 
-    /// Has a connection begin, whose socket does not block. `on_established` gets it where it does, on the thread.
+    /// Queues a non-blocking socket for its handshake. On success, `on_established` runs on the handshake thread.
     pub fn submit(&self, socket: TcpStream, on_established: OnEstablished) {
         self.0
             .shared
@@ -100,8 +100,8 @@ impl Handshakes {
         self.0.wake();
     }
 
-    /// Has connections that begin from now on be greeted as these settings say. Those that are there stay.
-    /// Where the files are wrong, the log says so and everything stays as it was.
+    /// Applies these settings to new connections; existing ones are unaffected. If the files are invalid, the error is
+    /// logged and the old configuration stays.
     pub fn reconfigure(&self, settings: Settings) {
         let mut inbox = self.0.shared.0.lock();
         (inbox.settings, inbox.needs_reload) = (settings, true);
@@ -109,7 +109,7 @@ impl Handshakes {
         self.0.wake();
     }
 
-    /// The same with the settings of before: the files may be others.
+    /// Reloads the certificate and key files with the current settings.
     pub fn reload(&self) {
         self.0.shared.0.lock().needs_reload = true;
         self.0.wake();
@@ -118,7 +118,7 @@ impl Handshakes {
 
 impl Handle {
     fn wake(&self) {
-        // Where it is full, the thread has enough to be woken by.
+        // If the socket is full, a wake is already pending.
         let _ = (&self.wake_tx).write(&[0]);
     }
 }
@@ -130,7 +130,7 @@ impl Drop for Handle {
     }
 }
 
-/// A connection that begins.
+/// A connection whose handshake is in progress.
 struct PendingHandshake {
     socket: TcpStream,
     handshake: Handshake,
@@ -140,17 +140,17 @@ struct PendingHandshake {
     deadline: Instant,
 }
 
-/// What became of a connection that could go on.
+/// The state of a handshake that has not failed.
 enum Progress {
     Pending,
     Done,
 }
 
 impl PendingHandshake {
-    /// Goes on as far as it can without waiting.
+    /// Advances the handshake as far as possible without blocking.
     ///
     /// # Errors
-    /// Why it ends.
+    /// If the handshake or the socket fails.
     fn advance(&mut self) -> Result<Progress, String> {
         let mut bytes = [0; 16 * 1024];
         loop {
@@ -167,7 +167,7 @@ impl PendingHandshake {
                 Ok(count) => match self.handshake.receive(&bytes[..count]) {
                     Ok(is_done) => self.is_done = is_done,
                     Err(reason) => {
-                        // The client hears why, as far as that goes without waiting.
+                        // Send the alert, best effort.
                         let _ = self.send();
                         return Err(reason);
                     }
@@ -195,7 +195,7 @@ impl PendingHandshake {
         Ok(())
     }
 
-    /// What is waited for.
+    /// The poll events to wait for.
     fn events(&self) -> i16 {
         match self.handshake.outgoing.is_empty() {
             true => libc::POLLIN,
@@ -204,12 +204,12 @@ impl PendingHandshake {
     }
 }
 
-/// The thread's own.
+/// The state of the handshake thread.
 struct HandshakeThread {
     shared: Arc<Shared>,
     wake_rx: UnixStream,
     server: Arc<ServerConfig>,
-    /// In the order in which they came.
+    /// In arrival order, and so in deadline order.
     pending: Vec<PendingHandshake>,
     logged_at: Option<Instant>,
     unlogged: u64,
@@ -243,7 +243,7 @@ impl HandshakeThread {
             let first = self.pending.first().map(|connection| connection.deadline);
             let wait = first.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let wait_ms = wait.map_or(-1, |wait| wait.as_millis() as i32 + 1);
-            // SAFETY: the array is whole and of the length given; its descriptors are open.
+            // SAFETY: the array is valid and of the length given; its descriptors are open.
             let ready = unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as u64, wait_ms) };
             let is_ready = |polled: &libc::pollfd| ready > 0 && polled.revents != 0;
             if is_ready(&polled[0]) {
@@ -258,7 +258,7 @@ impl HandshakeThread {
         }
     }
 
-    /// Goes on with those whose sockets are ready, and ends those who take too long.
+    /// Advances the handshakes whose sockets are ready, and fails those that have timed out.
     fn advance_all(&mut self, ready: &[bool]) {
         let now = Instant::now();
         let pending = std::mem::take(&mut self.pending);
@@ -287,7 +287,7 @@ impl HandshakeThread {
         }
     }
 
-    /// Takes what others want. Answers whether the thread goes on.
+    /// Handles reload requests and new connections. Returns false if the thread should exit.
     fn drain_inbox(&mut self) -> bool {
         let mut inbox = self.shared.0.lock();
         let accepted = std::mem::take(&mut inbox.accepted);
@@ -317,7 +317,7 @@ impl HandshakeThread {
             Err(reason) => return self.log_failure(None, &reason),
         };
         if self.pending.len() >= descriptor_budget().tls_handshakes() {
-            // Who says nothing keeps nobody out.
+            // Drop the oldest, so that silent clients cannot lock others out.
             let oldest = self.pending.remove(0);
             self.log_failure(
                 oldest.socket.peer_addr().ok(),

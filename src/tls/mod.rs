@@ -1,18 +1,18 @@
-//! TLS, without sockets of its own: certificates and keys in files, what a server says of itself, its part
-//! of a handshake, and what is sent and received behind that.
+//! TLS for clients: certificate and key files, server and client configurations, the server side of the handshake, and
+//! record encryption.
 //!
 //! ```text
-//! settings.rs    what the settings say, and the files that they name     any thread, at the start and anew
-//! handshakes.rs  the thread on which clients' connections begin
-//! handshake.rs   one of them, as bytes                                   that thread
-//! outgoing.rs    what this process says of itself to other servers       any thread that may wait
-//! session.rs     one connection behind its handshake, as bytes           the core that serves it
+//! settings.rs    builds the server configuration from the settings       any thread, at start and on reload
+//! handshakes.rs  the thread that runs clients' handshakes
+//! handshake.rs   one handshake, without I/O                              that thread
+//! outgoing.rs    the configuration for connecting to other servers       any thread that may block
+//! session.rs     one established connection, without I/O                 the core that serves it
 //! ```
 //!
 //! Invariants
-//! - A [`Session`] comes out of a handshake that is done: no step of one runs on a core that serves.
-//! - What a client may have had kept before it proved itself is bounded, in bytes and in time.
-//! - No message repeats what a key's file says, nor its password.
+//! - A [`Session`] is created only from a completed handshake: no handshake step runs on a core.
+//! - A client's handshake is bounded in buffered bytes and in time.
+//! - No message contains a key file's contents or its password.
 //!
 //! Not done here: TLS between nodes, which has a handshake on both sides and few connections
 //! (`raft/network/channel.rs`); it reads its files by `files.rs`.

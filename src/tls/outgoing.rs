@@ -1,4 +1,4 @@
-//! What this process says of itself to a server that it connects to.
+//! TLS client configuration, for connections to other servers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,18 +8,17 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::files::{certificates, path_error, private_key, root_store};
 
-/// A certificate that is shown, with its key and the key's password.
+/// A client certificate, with its key and the key's password.
 pub struct ClientIdentity<'p> {
     pub certificate: &'p Path,
     pub key: &'p Path,
     pub password: Option<&'p str>,
 }
 
-/// How to connect to a server whose certificate is one of these authorities'; without a file and a folder, of
-/// the system's. Blocks.
+/// A client configuration that trusts the CAs in `file` and `folder`, or the system's if neither is given. Blocks.
 ///
 /// # Errors
-/// What is wrong with the files, in one line.
+/// A one-line message if a file is invalid.
 pub fn client(
     file: Option<&Path>,
     folder: Option<&Path>,

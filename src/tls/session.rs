@@ -1,22 +1,22 @@
-//! A connection behind its handshake: records are opened where they lie, and what is sent is sealed.
+//! An established TLS connection: decrypts records in place, and encrypts replies.
 
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
 
-/// Bytes of content in a record at most, and what stands around them at most.
+/// Maximum plaintext, and maximum overhead, of one record.
 const RECORD_BYTES: usize = 16 * 1024;
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// A connection's keys, and what is left of the records that came.
+/// A connection's TLS state and buffers.
 pub struct Session {
     connection: UnbufferedServerConnection,
-    /// The begin of a record that has not come whole.
+    /// A partially received record.
     incomplete: Vec<u8>,
-    /// What came with the end of the handshake.
+    /// Plaintext that arrived with the end of the handshake.
     initial_data: Vec<u8>,
-    /// What TLS itself has to say, sealed: it goes out with what is sent next.
+    /// Encrypted TLS control messages, sent with the next reply.
     outgoing: Vec<u8>,
     peer_closed: bool,
     has_failed: bool,
@@ -39,12 +39,12 @@ impl Session {
         }
     }
 
-    /// What the client sent with the end of its handshake, opened. Once.
+    /// Takes the plaintext that arrived with the end of the handshake.
     pub fn take_initial_data(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.initial_data)
     }
 
-    /// Whether the client has said that it sends nothing more.
+    /// Whether the client has sent `close_notify`.
     pub fn peer_closed(&self) -> bool {
         self.peer_closed
     }
@@ -54,10 +54,10 @@ impl Session {
         self.incomplete.capacity() + self.outgoing.capacity()
     }
 
-    /// Opens what came, in place, and has `on_plaintext` look at the content of each record. O(bytes).
+    /// Decrypts `received` in place, and calls `on_plaintext` for each record. O(bytes).
     ///
     /// # Errors
-    /// It was no TLS, or somebody has changed it: the connection is of no use any more.
+    /// If the data is not TLS or was tampered with. The connection is unusable afterwards.
     #[inline]
     pub fn decrypt(
         &mut self,
@@ -82,8 +82,8 @@ impl Session {
         Ok(())
     }
 
-    /// Answers how many bytes are done with. The library is shown no more of them behind an error: it would
-    /// panic.
+    /// Returns the number of bytes consumed. An error leaves `has_failed` set, because rustls would panic on more
+    /// input.
     fn decrypt_records(
         &mut self,
         records: &mut [u8],
@@ -105,7 +105,7 @@ impl Session {
                 ConnectionState::EncodeTlsData(data) => append_tls_data(data, &mut self.outgoing),
                 ConnectionState::TransmitTlsData(data) => data.done(),
                 ConnectionState::PeerClosed => self.peer_closed = true,
-                // Nothing more of it is complete.
+                // No complete record is left.
                 _ => {
                     self.has_failed = false;
                     return Ok(used + discard);
@@ -115,10 +115,10 @@ impl Session {
         }
     }
 
-    /// Appends `plaintext` to `out`, as the client is to get it. O(bytes).
+    /// Encrypts `plaintext` and appends it to `out`. O(bytes).
     ///
     /// # Errors
-    /// Nothing can be sent any more.
+    /// If the connection has failed or is closed.
     #[inline]
     pub fn encrypt(&mut self, plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
         if self.has_failed {
@@ -143,7 +143,7 @@ impl Session {
         })
     }
 
-    /// The last word of a connection that ends: the client knows by it that nothing was cut off.
+    /// Encodes the `close_notify` alert, which shows the client that the stream was not truncated.
     pub fn close_notify(&mut self) -> Vec<u8> {
         if self.has_failed {
             return Vec::new();
@@ -156,15 +156,15 @@ impl Session {
             alert.truncate(start + written.unwrap_or(0));
             Ok(())
         });
-        // One that is broken has none.
+        // A broken connection sends no alert.
         if written.is_err() {
             alert.clear();
         }
         alert
     }
 
-    /// Has `write` write once that may be done. The library wants to see what is incomplete: it may count on a
-    /// part of it.
+    /// Drives rustls until it accepts application data, then calls `write`. rustls must be given the partial record,
+    /// because its state may refer to it.
     fn write(
         &mut self,
         out: &mut Vec<u8>,
@@ -205,7 +205,7 @@ impl Session {
     }
 }
 
-/// Appends what TLS itself has to say.
+/// Appends a TLS control message to `out`.
 pub(super) fn append_tls_data(
     mut data: EncodeTlsData<'_, ServerConnectionData>,
     out: &mut Vec<u8>,
@@ -219,7 +219,6 @@ pub(super) fn append_tls_data(
                 capacity = size.required_size;
                 continue;
             }
-            // Said already.
             Err(EncodeError::AlreadyEncoded) => 0,
             Ok(written) => written,
         };

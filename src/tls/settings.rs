@@ -1,4 +1,4 @@
-//! What the settings say of TLS for clients, and what a server with these files says of itself.
+//! TLS settings for client connections, and the rustls server configuration built from them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::limits::TLS_SESSIONS_MAX;
 
 use super::files::{certificates, path_error, private_key, root_store};
 
-/// What the directives `tls-..` say, but for the port.
+/// The `tls-*` directives, except the port.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
     certificate: PathBuf,
@@ -25,18 +25,18 @@ pub struct Settings {
     ca_file: Option<PathBuf>,
     ca_dir: Option<PathBuf>,
     client_auth: ClientAuth,
-    /// Words like `TLSv1.3`; empty: all that are safe.
+    /// Protocol names such as `TLSv1.3`; empty for all safe ones.
     protocols: String,
-    /// Names of the ciphers of TLS 1.2 and of TLS 1.3, with colons between; empty: all that are safe.
+    /// Colon-separated cipher names for TLS 1.2 and for TLS 1.3; empty for all safe ones.
     ciphers: [String; 2],
     caches_sessions: bool,
 }
 
-/// Whether clients have to show a certificate.
+/// Whether clients must present a certificate (`tls-auth-clients`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientAuth {
     Required,
-    /// Whoever shows one has to show one that is good.
+    /// A certificate is verified if the client presents one.
     Optional,
     Disabled,
 }
@@ -62,7 +62,7 @@ impl Settings {
         }
     }
 
-    /// The same for who proves himself by a password instead of a certificate.
+    /// The same settings, for clients that authenticate by password instead of a certificate.
     pub fn without_client_certificates(self) -> Settings {
         Settings {
             client_auth: ClientAuth::Disabled,
@@ -70,16 +70,16 @@ impl Settings {
         }
     }
 
-    /// When the files of the certificate and of its key were changed last.
+    /// The modification times of the certificate and key files.
     pub fn modified_times(&self) -> [Option<SystemTime>; 2] {
         let modified = |path: &PathBuf| std::fs::metadata(path).ok()?.modified().ok();
         [modified(&self.certificate), modified(&self.key)]
     }
 
-    /// Reads the files. Blocks.
+    /// Reads the files and builds the server configuration. Blocks.
     ///
     /// # Errors
-    /// What is wrong or missing, in one line.
+    /// A one-line message if a setting or file is invalid or missing.
     pub fn server(&self) -> Result<Arc<ServerConfig>, String> {
         if self.certificate.as_os_str().is_empty() || self.key.as_os_str().is_empty() {
             return Err("TLS for clients needs tls-cert-file and tls-key-file".into());
@@ -145,7 +145,7 @@ impl Settings {
         Ok(Some(verifier))
     }
 
-    /// The ciphers that are asked for, in the order of the library: each client takes what it likes best.
+    /// A provider with only the configured ciphers, in rustls' order: the client's preference decides.
     fn provider(
         &self,
         versions: &[&'static SupportedProtocolVersion],
@@ -156,7 +156,7 @@ impl Settings {
                 .split([':', ',', ' '])
                 .filter(|one| !one.is_empty())
                 .collect();
-            // `DEFAULT:!MEDIUM`: nothing weak is there.
+            // A list such as `DEFAULT:!MEDIUM` needs no filtering: rustls has no weak ciphers.
             let only_classes = requested.iter().all(|one| is_class(one));
             if only_classes || !versions.contains(&version) {
                 continue;
@@ -195,12 +195,12 @@ impl std::fmt::Debug for Settings {
     }
 }
 
-/// Whether a word of OpenSSL's lists names a class of ciphers, or takes one out.
+/// Whether an element of an OpenSSL cipher list is a class or a modifier, not a cipher name.
 fn is_class(word: &str) -> bool {
     ["ALL", "DEFAULT", "HIGH", "SECURE"].contains(&word) || word.starts_with(['!', '-', '+', '@'])
 }
 
-/// What OpenSSL calls a cipher, and so Redis.
+/// A cipher's OpenSSL name, which Redis uses too.
 fn name_of(suite: &SupportedCipherSuite) -> &'static str {
     match suite.suite() {
         CipherSuite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
@@ -218,14 +218,14 @@ fn name_of(suite: &SupportedCipherSuite) -> &'static str {
     }
 }
 
-/// The versions that these words name, in any case.
+/// Parses `tls-protocols`, case-insensitively.
 fn versions(words: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let mut found = Vec::new();
     for word in words.split_ascii_whitespace() {
         match &word.to_ascii_lowercase()[..] {
             "tlsv1.3" => found.push(&TLS13),
             "tlsv1.2" => found.push(&TLS12),
-            // Files made for Redis name them beside others.
+            // Unsupported, but Redis configurations list them along with newer ones.
             "tlsv1" | "tlsv1.1" => {}
             _ => {
                 return Err(format!(

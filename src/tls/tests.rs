@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, SupportedProtocolVer
 use super::*;
 use crate::config::Config;
 
-/// Files for a server at `localhost`, and what its clients know.
+/// A CA, and certificate files for a server at `localhost`.
 struct Fixture {
     folder: tempfile::TempDir,
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,
@@ -47,7 +47,7 @@ impl Fixture {
         fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// Settings with these beside the files.
+    /// Settings for the fixture's files, plus `extra`.
     fn settings(&self, extra: &[(&str, &str)]) -> Settings {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
         let mut pairs = vec![
@@ -79,7 +79,7 @@ fn connection(client: &Arc<ClientConfig>) -> ClientConnection {
     ClientConnection::new(client.clone(), name).unwrap()
 }
 
-/// What a client wants sent.
+/// Takes the bytes that a client wants to send.
 fn client_output(client: &mut ClientConnection) -> Vec<u8> {
     let mut bytes = Vec::new();
     while client.wants_write() {
@@ -96,7 +96,7 @@ fn feed_client(client: &mut ClientConnection, mut bytes: &[u8]) -> Result<(), ru
     Ok(())
 }
 
-/// A handshake whose bytes come `step` at a time.
+/// Runs a handshake, delivering the client's bytes `step` at a time.
 fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) -> Session {
     let mut handshake = Handshake::new(settings.server().unwrap()).unwrap();
     loop {
@@ -111,7 +111,7 @@ fn establish(client: &mut ClientConnection, settings: &Settings, step: usize) ->
     }
 }
 
-/// What a session makes of bytes that come `step` at a time.
+/// Decrypts `bytes`, delivering them `step` at a time.
 fn decrypt_chunked(session: &mut Session, bytes: &[u8], step: usize) -> Vec<u8> {
     let mut plaintext = session.take_initial_data();
     for piece in bytes.chunks(step) {
@@ -150,7 +150,7 @@ fn data_round_trips_with_any_fragmentation() {
                 }
                 assert!(received == text);
             }
-            // Half a record waits while something is sent; and a client may take new keys.
+            // Send while half a record is buffered, then let the client update its keys.
             client.writer().write_all(b"half").unwrap();
             let sent = client_output(&mut client);
             let (half, rest) = sent.split_at(sent.len() / 2);
@@ -214,7 +214,7 @@ fn sessions_resume_unless_session_caching_is_off() {
                 {
                     feed_client(&mut client, &std::mem::take(&mut handshake.outgoing)).unwrap();
                 }
-                // Tickets come behind it.
+                // Tickets follow the handshake.
                 feed_client(&mut client, &handshake.outgoing).unwrap();
                 found = client.handshake_kind();
             }
@@ -383,7 +383,7 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
         handshakes.submit(accepted, Box::new(receive));
         socket
     };
-    // Who says nothing, or something else, holds up nobody.
+    // Silent and non-TLS clients do not block others.
     let _silent = connect();
     let mut other = connect();
     other.write_all(b"PING\r\n\r\n\r\n\r\n").unwrap();
@@ -401,7 +401,7 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
         let mut session = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
         let mut plaintext = session.take_initial_data();
         if plaintext.is_empty() {
-            // It came behind the handshake, and nobody has read it here.
+            // The data arrived after the handshake, and this test does not read the socket.
             plaintext = b"early".to_vec();
         }
         assert_eq!(plaintext, b"early");
@@ -414,7 +414,7 @@ fn the_handshake_thread_accepts_clients_and_reloads_certificates() {
     handshakes.reload();
     let second = run_handshake();
     assert_ne!(second, first);
-    // What cannot be read leaves everything as it is.
+    // A failed reload keeps the old certificate.
     fs::write(fixture.path("server.key"), "").unwrap();
     handshakes.reload();
     assert_eq!(run_handshake(), second);

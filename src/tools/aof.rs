@@ -9,11 +9,11 @@ use super::records::{InputRecord, RecordVisitor};
 /// Bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// Calls `visit` with the commands, without `MULTI` and `EXEC`. `position` is the file offset at which `file` begins.
-/// Returns the offset of its end.
+/// Calls `visit` with each command, except `MULTI` and `EXEC`. `position` is the offset at which `file` starts. Returns
+/// the end offset.
 ///
 /// # Errors
-/// The file is damaged, with the offset; or those of `visit`.
+/// If the file is corrupt (with the offset), or `visit` fails.
 pub fn each_command(
     file: impl Read,
     position: u64,
@@ -88,7 +88,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// What was just decoded at `ahead`, if it is a command.
+    /// The arguments just decoded at `ahead`, if they are a command.
     fn args(&self, ahead: usize) -> Option<Args<'_>> {
         let (rest, spans) = (&self.buffer[self.start + ahead..], self.decoder.spans());
         (rest[0] == b'*' && !spans.is_empty()).then(|| Args::new(rest, spans))
@@ -110,7 +110,7 @@ impl<R: Read> Reader<R> {
         Ok(None)
     }
 
-    /// False at the end of the file.
+    /// Reads more input. Returns false at the end of the file.
     fn fill(&mut self) -> Result<bool, String> {
         self.buffer.drain(..self.start);
         self.start = 0;

@@ -11,7 +11,7 @@ use crate::tls::{self, ClientIdentity};
 
 use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
 
-/// Words and options, in order.
+/// Positional arguments and options, in order.
 pub struct Arguments {
     pub positional: Vec<String>,
     options: Vec<(String, String)>,
@@ -21,7 +21,7 @@ impl Arguments {
     /// Parses a tool's arguments. `None`: they ask for its help.
     ///
     /// # Errors
-    /// What is wrong, with the usage.
+    /// A message with the usage, if the arguments are invalid.
     pub fn read(mut command: Command, args: &[String]) -> Result<Option<Arguments>, String> {
         let (options, positional) = separate(&command, args);
         let line = options.iter().map(String::as_str).chain(["--"]);
@@ -51,7 +51,7 @@ impl Arguments {
     /// The value of an option that the definition requires.
     ///
     /// # Errors
-    /// It is missing.
+    /// If the option is missing.
     pub fn required(&self, name: &str) -> Result<&str, String> {
         self.value(name)
             .ok_or_else(|| format!("{name} is required"))
@@ -70,10 +70,10 @@ impl Arguments {
         options.map(|(_, value)| value.as_str())
     }
 
-    /// The number behind an option.
+    /// An option's value as a number.
     ///
     /// # Errors
-    /// It is none.
+    /// If the value is not a number.
     pub fn number(&self, name: &str) -> Result<Option<u64>, String> {
         let number = |text: &str| {
             text.parse()
@@ -82,7 +82,7 @@ impl Arguments {
         self.value(name).map(number).transpose()
     }
 
-    /// The same for a server of which other options speak: `--source-user` and its like.
+    /// Like [`Arguments::endpoint`], but with the `--source-*` options.
     ///
     /// # Errors
     /// As [`Arguments::endpoint`].
@@ -90,10 +90,10 @@ impl Arguments {
         self.server(text, SOURCE_PREFIX, SOURCE_PASSWORD_ENV)
     }
 
-    /// The server that a word names, with what the options say of the way in.
+    /// Parses a server address, and applies the authentication and TLS options.
     ///
     /// # Errors
-    /// What is wrong with it, or with the files.
+    /// If the address or a TLS file is invalid.
     pub fn endpoint(&self, text: &str) -> Result<Endpoint, String> {
         self.server(text, "--", PASSWORD_ENV)
     }
@@ -115,7 +115,7 @@ impl Arguments {
         if !wants_tls && option("tls").is_none() {
             return Ok(endpoint);
         }
-        // Options that belong together come from one side.
+        // Related options are taken either all with the prefix or all without it.
         let group = |names: &[&str]| match names.iter().any(|name| option(name).is_some()) {
             true => prefix,
             false => "--",

@@ -47,7 +47,7 @@ impl Bookmark {
     /// Keys that come in several parts are not checked: they are sent again.
     ///
     /// # Errors
-    /// The file's or the connection's.
+    /// If the file or the connection fails.
     pub fn resume_at(&self, input: &Input, loader: &mut Loader) -> Result<u64, String> {
         let text = fs::read_to_string(&self.path).unwrap_or_default();
         let position = text
@@ -96,7 +96,7 @@ impl Bookmark {
         Ok(0)
     }
 
-    /// In a read-only folder nothing is noted, and an interrupted import starts over.
+    /// Saves the position. In a read-only folder that fails, and an interrupted import starts over.
     pub fn write(&self, position: u64) {
         let _ = fs::write(&self.path, format!("{}\n{position}\n", self.identity));
     }

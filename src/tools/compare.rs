@@ -24,12 +24,12 @@ of a Redis Cluster stands for all its masters. A difference gives status 1.",
     run: Run::Parsed(run),
 };
 
-/// A key that differs may be changing, so it is read again this often. Once a difference is certain, so is the
-/// status, and other keys are read again only once.
+/// A key that differs may be changing, so it is reread up to this many times. After the first confirmed difference the
+/// exit status is decided, and other keys are reread only once.
 const RETRIES: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Differences that are named. Further ones are counted.
+/// Differences that are printed. Further ones are only counted.
 const PRINTED_MAX: u64 = 20;
 
 struct Comparison {

@@ -14,7 +14,7 @@ const ESTIMATE_TOLERANCE_MS: u64 = 2000;
 
 pub enum Verdict {
     Same,
-    /// In what.
+    /// The aspect that differs.
     Differs(&'static str),
     /// Why they cannot be compared.
     Unknown(String),
@@ -82,7 +82,7 @@ fn is_fully_expired(dump: &Dump, now_ms: u64) -> bool {
 }
 
 impl Rules {
-    /// 0 stands for none.
+    /// 0 means no expiry.
     fn is_same_expiry(&self, one_ms: u64, other_ms: u64) -> bool {
         (one_ms == 0) == (other_ms == 0) && one_ms.abs_diff(other_ms) <= self.tolerance_ms
     }
@@ -105,7 +105,7 @@ impl Rules {
             }
             (ValueRef::Hash(one), ValueRef::Hash(other)) => return self.hashes(one, other),
             (ValueRef::Stream(one), ValueRef::Stream(other)) => return self.streams(one, other),
-            // Equal ones have equal dumps.
+            // Equal custom values have equal dumps, which were already compared.
             (ValueRef::Custom(one), ValueRef::Custom(other)) if one.name() == other.name() => false,
             _ => return Err("type"),
         };

@@ -9,11 +9,11 @@ use super::json_read::parse_id;
 /// RDB type of a stream without `entries-added`, `max-deleted-entry-id` and `entries-read`.
 const STREAM_WITHOUT_COUNTERS: u8 = 15;
 
-/// What a server has under a key.
+/// The result of fetching a key.
 pub enum Fetched {
     Absent,
     Key(Dump),
-    /// With the reason.
+    /// Holds the reason.
     Unreadable(String),
 }
 
@@ -64,7 +64,7 @@ impl Dump {
         read_value(&self.content, self.dialect, &EncodingLimits::default())
     }
 
-    /// Redis before 7.0 has none. quorate has them, but dumps the format that every Redis reads.
+    /// Redis before 7.0 has no stream counters. quorate has them, but dumps the format that every Redis reads.
     pub fn lacks_stream_counters(&self) -> bool {
         self.content.first() == Some(&STREAM_WITHOUT_COUNTERS)
     }
@@ -87,7 +87,7 @@ impl Dump {
             return Ok(());
         };
         let last_id = stream.last_id();
-        // It was written to after the dump: the later counters would not fit.
+        // The stream changed after the dump, so its counters would not match.
         if id(&info, "last-generated-id") != Some(last_id) {
             return Ok(());
         }

@@ -35,10 +35,10 @@ group that is down is left out, and the file records its slots as missing.",
     run: Run::Parsed(run),
 };
 
-/// What is written.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
-    /// An RDB file; without a receiver, as the server sends it.
+    /// An RDB file: converted for the given server, or as the source sends it.
     Rdb(Option<Receiver>),
     Jsonl,
 }
@@ -70,7 +70,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             omissions.print();
             return Err(NO_GROUP.into());
         };
-        // Without the announcement a Valkey writes the dialect that Redis loads too.
+        // Unless the tool announces Valkey support, a Valkey writes the dialect that Redis loads too.
         match source.sync(format != Format::Rdb(None) || source.may_need_valkey_dialect()) {
             Ok(version) => break version,
             Err(reason) => omit_group(
@@ -83,7 +83,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let source = &mut sources[0];
     let is_partitioned = source.group.slots != SlotRange::ALL;
-    // Our own header does not bound the types in the file.
+    // The RDB version in quorate's header does not limit the types in the file.
     let loads_unchanged =
         |receiver: Receiver| source.product == Product::Other && receiver.reads_version(version);
     let exported = match format {
@@ -195,9 +195,9 @@ fn write_jsonl(
     )
 }
 
-/// Writes what `encode` appends for each item of the snapshots, as if they were one, [`Item::End`] included. The first
-/// has been requested. Values that the reader cannot decode, such as those of modules, are omissions. Slots that no
-/// snapshot has are named in the file.
+/// Writes the output of `encode` for each item of the snapshots, as if they were one, [`Item::End`] included. The first
+/// snapshot must already be requested. Values that the reader cannot decode, such as those of modules, are omissions.
+/// Slots that no snapshot covers are recorded in the file.
 fn rewrite(
     sources: &mut [Source],
     mut target: Box<dyn Target>,

@@ -9,7 +9,7 @@ pub struct Filter {
     /// Empty for all.
     databases: Vec<u64>,
     pattern: Option<(String, Pattern)>,
-    /// Those that are taken from the current file.
+    /// The slots to import from the current file.
     pub slots: SlotRange,
 }
 

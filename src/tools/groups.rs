@@ -7,7 +7,7 @@ use crate::slot::SlotRange;
 use super::link::Link;
 use super::outcome::Omissions;
 
-/// How a message ends when a group has other slots than the tool was told.
+/// The end of the error message when a group's slots are not the expected ones.
 pub const SLOTS_CHANGED: &str =
     "the cluster was split meanwhile, or its nodes do not agree yet; try again";
 
@@ -29,7 +29,7 @@ impl Group {
     /// The groups with their leaders, in slot order, according to a node of a partitioned cluster.
     ///
     /// # Errors
-    /// It refuses, or does not know a group for every slot.
+    /// If the node refuses, or does not know a group for every slot.
     pub fn list(link: &mut Link) -> Result<Vec<Group>, String> {
         let (groups, missing) = Group::list_known(link)?;
         match missing.first() {
@@ -41,7 +41,7 @@ impl Group {
     /// As [`Group::list`], and the slots for which the node knows no group.
     ///
     /// # Errors
-    /// It refuses, or names two groups for a slot.
+    /// If the node refuses, or reports two groups for a slot.
     pub fn list_known(link: &mut Link) -> Result<(Vec<Group>, Vec<SlotRange>), String> {
         let seed = link.endpoint.clone();
         let ranges = link.slot_ranges(&seed)?.into_iter();
@@ -85,10 +85,10 @@ impl Group {
         Ok(vec![Group::with_all_slots(&link.endpoint)])
     }
 
-    /// Checks what the node says of its own slots, which unlike its map of the others is never outdated.
+    /// Checks the slots that the node reports for itself, which unlike its map of other groups are never stale.
     ///
     /// # Errors
-    /// They are not this group's.
+    /// If they differ from this group's.
     pub fn check_slots(&self, found: SlotRange) -> Result<(), String> {
         match found == self.slots {
             true => Ok(()),

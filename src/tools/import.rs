@@ -47,13 +47,13 @@ SOURCE is one of:
     run: Run::Parsed(run),
 };
 
-/// How long the target may be silent: a large value takes its time.
+/// Reply timeout of the target; long, because large values are slow.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The auxiliary fields of an RDB file: name and value.
 pub type AuxFields = [(Vec<u8>, Vec<u8>)];
 
-/// Gets the node of a new directory after the keys have arrived, before its checkpoint.
+/// Called with the node of a new directory after the keys are loaded, before its checkpoint.
 pub type AfterLoad<'f> = dyn Fn(&Endpoint, &AuxFields, &mut Omissions) -> Result<(), String> + 'f;
 
 fn define(command: Command) -> Command {
@@ -208,10 +208,10 @@ impl Source {
         Ok((Source::of_files(arguments, &parts)?, filter))
     }
 
-    /// Reads files to their ends. Each comes with the slots to take from it.
+    /// Opens files and validates them to the end. Each comes with the slots to import from it.
     ///
     /// # Errors
-    /// One is missing, damaged or truncated.
+    /// If a file is missing, corrupt or truncated.
     pub fn of_files(
         arguments: &Arguments,
         parts: &[(PathBuf, SlotRange)],
@@ -247,7 +247,7 @@ impl Source {
         }
     }
 
-    /// `None` if an import of it cannot be resumed.
+    /// `None` if an import of this source cannot be resumed.
     fn bookmark(&self, arguments: &Arguments, target: &Endpoint) -> Option<Bookmark> {
         match self {
             Source::Files(inputs, prescan) if !prescan.has_commands => {
@@ -260,7 +260,7 @@ impl Source {
     /// Writes its keys and functions to the target.
     ///
     /// # Errors
-    /// The source's or the loader's. The target may have a part of the keys then.
+    /// If reading or loading fails. The target may then have some of the keys.
     pub fn load(
         &mut self,
         arguments: &Arguments,

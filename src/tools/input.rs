@@ -91,7 +91,7 @@ impl Input {
             }
             Box::new(file)
         };
-        // It is checked to its end before anything is written, so it is read twice.
+        // Buffer the pipe in a file: input is validated before anything is written, so it is read twice.
         let copied = tempfile::tempfile().and_then(|mut file| {
             let length = io::copy(&mut pipe, &mut file)?;
             Ok((file, length))
@@ -114,7 +114,7 @@ impl Input {
     /// Reads from the start, decompressed.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// If the file cannot be read.
     pub fn read(&self) -> Result<Box<dyn Read + '_>, String> {
         let raw: Box<dyn Read> = match &self.local {
             None => backup_store::open(&self.path)?,
@@ -144,7 +144,7 @@ fn decompress<'r>(raw: Box<dyn Read + 'r>) -> io::Result<Box<dyn Read + 'r>> {
 /// The first `count` bytes, or all if there are fewer, and a reader that still begins with them.
 ///
 /// # Errors
-/// The reader's.
+/// If the read fails.
 pub fn peek<R: Read>(mut from: R, count: usize) -> io::Result<(Vec<u8>, impl Read + use<R>)> {
     let mut head = Vec::new();
     from.by_ref().take(count as u64).read_to_end(&mut head)?;

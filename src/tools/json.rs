@@ -7,11 +7,11 @@ use crate::value::{EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, V
 
 use super::loader::corrupt_value;
 
-/// The first line says this, and thereby promises a last line with `"end"`.
+/// The format version in the first line. A file that states it must have a last line with `"end"`.
 pub const FORMAT: u64 = 2;
 
-/// Writes a line for each key. What describes the file is added to its first and last line, so that every line
-/// of a file with keys has one.
+/// Writes one line per key. File metadata is added to the first and last line, so that every line of a non-empty export
+/// has a key.
 #[derive(Default)]
 pub struct JsonWriter {
     /// Whether the last line still lacks its closing brace.
@@ -21,10 +21,10 @@ pub struct JsonWriter {
 }
 
 impl JsonWriter {
-    /// Appends what an item of an RDB file comes to. The output is complete after [`Item::End`].
+    /// Appends the JSON for one RDB item. The output is complete after [`Item::End`].
     ///
     /// # Errors
-    /// A value is damaged.
+    /// If a value is corrupt.
     pub fn write(
         &mut self,
         item: &Item<'_>,
@@ -220,7 +220,7 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
             out,
             &format!("{{\"id\":\"{}-{}\",\"fields\":", entry.id.ms, entry.id.seq),
         );
-        // A name may stand there twice.
+        // An array of pairs, because a field name may repeat.
         write_joined(*b"[]", entry.fields(), out, |(field, value), out| {
             write_joined(*b"[]", [field, value].into_iter(), out, write_text);
         });

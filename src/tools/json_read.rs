@@ -16,7 +16,7 @@ use crate::value::{
 use super::json::FORMAT;
 use super::records::{InputRecord, RecordVisitor};
 
-/// What a line with a key may have. Anything else would be dropped silently, so it is an error.
+/// The members allowed in a key's line. Any other would be dropped silently, so it is an error.
 const MEMBERS: [&str; 11] = [
     "db",
     "key",
@@ -31,13 +31,13 @@ const MEMBERS: [&str; 11] = [
     "end",
 ];
 
-/// What the reader puts into `"escaped"` of a line with such names; see [`legacy_name`].
+/// The value that the reader gives `"escaped"` in a line with legacy names; see [`legacy_name`].
 const LEGACY_ESCAPES: &str = "legacy";
 
 /// Calls `visit` with the keys and function libraries of a file. Returns its length.
 ///
 /// # Errors
-/// A line is invalid, with its number; or those of `visit`.
+/// If a line is invalid (with its number), or `visit` fails.
 pub fn each_line(file: impl Read, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut file = BufReader::with_capacity(1 << 20, file);
     let (mut bytes, mut position, mut previous) = (Vec::new(), 0, None);

@@ -89,7 +89,7 @@ fn slot_range(range: &Reply, seed: &Endpoint) -> Option<SlotOwner> {
     (start <= end).then_some((start, end, host, u16::try_from(port.as_int()?).ok()?))
 }
 
-/// The addresses of the masters in `CLUSTER NODES` that own slots, except the asked node and its master.
+/// The addresses of the masters in `CLUSTER NODES` that own slots, except the queried node and its master.
 pub fn other_masters(nodes: &str) -> Vec<&str> {
     let nodes: Vec<Vec<&str>> = nodes
         .lines()

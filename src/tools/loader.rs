@@ -1,6 +1,6 @@
 //! Writes keys and function libraries to the target of an import, whatever their source.
 //!
-//! A key replaces the one of its name, so loading the same data twice changes nothing.
+//! A key replaces any key of the same name, so loading the same data twice changes nothing.
 
 use crate::clock;
 use crate::limits::RDB_PART_BYTES;
@@ -34,7 +34,7 @@ pub struct Loader {
 
 impl Loader {
     /// # Errors
-    /// The connection's.
+    /// If the connection fails.
     pub fn new(mut pipeline: Pipeline, filter: Filter) -> Result<Loader, String> {
         Ok(Loader {
             evicted_before: evicted_keys(&mut pipeline)?,
@@ -68,10 +68,10 @@ impl Loader {
         Ok(false)
     }
 
-    /// Takes a key in RDB form, or the next part of one.
+    /// Loads a key in RDB form, or the next part of one.
     ///
     /// # Errors
-    /// The value is damaged, or the pipeline's.
+    /// If the value is corrupt, or the pipeline fails.
     pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         if !entry.continues {
             self.is_admitted = self.admit(entry.db, entry.key, entry.expires_at_ms)?;
@@ -79,7 +79,7 @@ impl Loader {
         if !self.is_admitted {
             return Ok(());
         }
-        // It must not expire between two parts.
+        // The key must not expire between two parts.
         let at_ms = if entry.has_more {
             0
         } else {
@@ -108,10 +108,10 @@ impl Loader {
         self.restore(entry.key, at_ms, dialect)
     }
 
-    /// Takes a whole key.
+    /// Loads a complete, decoded key.
     ///
     /// # Errors
-    /// The pipeline's.
+    /// If the pipeline fails.
     pub fn load_value(
         &mut self,
         db: u64,
@@ -167,10 +167,10 @@ impl Loader {
         }
     }
 
-    /// Takes a function library. An import of some keys does not replace one that the target has.
+    /// Loads a function library. A filtered import does not replace a library that the target has.
     ///
     /// # Errors
-    /// The pipeline's.
+    /// If the pipeline fails.
     pub fn load_library(&mut self, code: &[u8]) -> Result<(), String> {
         let reply = match self.filter.wants_all() {
             true => self
@@ -195,10 +195,10 @@ impl Loader {
         Ok(())
     }
 
-    /// Records what a file holds and no target can take, unless the filter excludes it.
+    /// Records an item that no target can load as an omission, unless the filter excludes it.
     ///
     /// # Errors
-    /// The filter's.
+    /// If the filter's pattern is too expensive for the key.
     pub fn record_skipped(&mut self, skipped: &SkippedEntry<'_>) -> Result<(), String> {
         let SkippedEntry {
             db,
@@ -215,7 +215,7 @@ impl Loader {
     /// Deletes the keys of a database that the filter selects.
     ///
     /// # Errors
-    /// The target refuses, or the pipeline's.
+    /// If the target refuses, or the pipeline fails.
     pub fn flush(&mut self, db: u64) -> Result<(), String> {
         if !self.filter.wants_database(db) || !self.pipeline.select(db)? {
             return Ok(());
@@ -248,10 +248,10 @@ impl Loader {
         }
     }
 
-    /// Waits until the target has all, and prints the counts.
+    /// Waits for all outstanding replies, and prints the counts.
     ///
     /// # Errors
-    /// The pipeline's.
+    /// If the pipeline fails.
     pub fn finish(&mut self) -> Result<Omissions, String> {
         if let Some((now, before)) = evicted_keys(&mut self.pipeline)?.zip(self.evicted_before)
             && now > before
@@ -274,19 +274,19 @@ impl Loader {
     }
 }
 
-/// `None` if the user may not ask.
+/// The target's `evicted_keys`; `None` if the user may not run `INFO`.
 fn evicted_keys(pipeline: &mut Pipeline) -> Result<Option<u64>, String> {
     let infos = pipeline.call_groups(&["INFO", "stats"])?;
     let count = |info| Info::of(info).number("evicted_keys").ok();
     Ok(infos.iter().map(count).sum())
 }
 
-/// Old files hold empty collections, which Redis skips too.
+/// Whether skipping the item loses data. Old files hold empty collections, which Redis skips too.
 pub fn is_loss(skipped: &SkippedEntry<'_>) -> bool {
     !skipped.description.ends_with(" without elements")
 }
 
-/// Its key. A module's global data has none.
+/// Formats the key of a skipped item. A module's global data has none.
 pub fn format_skipped(skipped: &SkippedEntry<'_>) -> String {
     match skipped.key {
         [] => String::new(),

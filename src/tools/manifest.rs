@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::backup_store;
 use crate::resp::{Args, Decoded, Decoder};
 
-/// Far above any real one, which has a few lines.
+/// Far above any real manifest, which has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
 fn is_manifest(path: &Path) -> bool {
@@ -114,8 +114,8 @@ impl ManifestEntry {
     }
 }
 
-/// An increment with content beside the manifest that is newer than all it lists: the only trace of a manifest
-/// that was cut between two lines.
+/// Finds a non-empty increment in the manifest's folder that is newer than all listed ones: the only sign of a manifest
+/// that was truncated between two lines.
 fn unlisted_increment(manifest: &Path, listed: &[ManifestEntry]) -> Option<String> {
     let prefix = manifest.file_stem()?.to_str()?;
     let increments = listed

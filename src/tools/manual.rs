@@ -57,13 +57,13 @@ fn named_tool(arguments: &Arguments) -> Option<&'static Tool> {
     Tool::named(arguments.positional.first()?)
 }
 
-/// The answer to `quorate --help`.
+/// The output of `quorate --help`.
 pub fn server_help() -> String {
     let line = |tool: &Tool| format!("  {:<16}{}\n", tool.name, tool.summary);
     help::text(&TOOLS.iter().map(line).collect::<String>())
 }
 
-/// The answer to `quorate TOOL --help`.
+/// The output of `quorate TOOL --help`.
 pub fn tool_help(tool: &Tool) -> String {
     let mut command = tool.command().about(tool.details);
     command.render_help().to_string()
@@ -120,8 +120,8 @@ fn print_completions(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adapts a generated script to the server's syntax: a configuration file may stand in a tool's place, and a
-/// directive takes no `=`.
+/// Adapts a generated script to the server's syntax: the first argument may be a configuration file instead of a tool,
+/// and a directive takes no `=`.
 fn adapt(shell: Shell, script: &str) -> String {
     match shell {
         Shell::Zsh => script

@@ -14,7 +14,7 @@
 //! | `help`, `completions`, `man` | document the command line | `manual.rs` |
 //!
 //! ```text
-//! input.rs, manifest.rs -> pieces.rs (aof.rs, json_read.rs) -> survey.rs, then replay.rs -> loader.rs -> pipeline.rs
+//! input.rs, manifest.rs -> records.rs (aof.rs, json_read.rs) -> prescan.rs, then replay.rs -> loader.rs -> pipeline.rs
 //! servers.rs, dump.rs -> scan.rs -> loader.rs, or -> compare.rs with difference.rs
 //! ```
 //!
@@ -92,7 +92,7 @@ struct Tool {
 
 enum Run {
     Parsed(fn(&Arguments) -> Result<(), Failure>),
-    /// It takes the server's arguments.
+    /// The tool takes the server's arguments.
     ServerArguments(fn(&[String]) -> Result<(), Failure>),
 }
 

@@ -10,7 +10,7 @@ use super::outcome::ALLOW_PARTIAL;
 /// The prefix of the connection options for the source, in a tool that talks to two servers.
 pub const SOURCE_PREFIX: &str = "--source-";
 
-/// Passwords in the environment. `redis-cli` reads the first.
+/// Environment variables for passwords. `redis-cli` reads the first too.
 pub const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 pub const SOURCE_PASSWORD_ENV: &str = "QUORATE_SOURCE_AUTH";
 
@@ -102,7 +102,7 @@ fn connection_options(prefix: &str, variable: &str, heading: &'static str) -> Ve
     options.map(|arg| arg.help_heading(heading)).collect()
 }
 
-/// Values for help and completion. Any other is accepted too, and left to the tool to judge.
+/// Values for help and completion. Any other is accepted too, and left to the tool to validate.
 #[derive(Clone)]
 pub struct Choices(pub Vec<&'static str>);
 

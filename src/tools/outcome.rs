@@ -12,7 +12,7 @@ pub const ALLOW_PARTIAL: &str = "--allow-partial";
 /// Examples that are printed for each reason.
 const EXAMPLES_MAX: usize = 10;
 
-/// Distinct reasons that are kept apart. Error replies may quote a key, so there is no natural bound.
+/// Maximum number of distinct reasons. Error replies may quote a key, so there is no natural bound.
 const REASONS_MAX: usize = 100;
 
 /// Bytes of a key that are printed.
@@ -21,9 +21,9 @@ const KEY_BYTES_MAX: usize = 128;
 /// Why a tool's status is not 0.
 #[derive(Debug)]
 pub enum Failure {
-    /// Status 1: it failed, or refused to start.
+    /// Status 1: the tool failed, or refused to start.
     Error(String),
-    /// Status 3: it ran to the end, but left something out.
+    /// Status 3: the tool ran to the end, but left something out.
     Incomplete(String),
     /// This status, for a reason that the tool has printed.
     Reported(u8),
@@ -58,7 +58,7 @@ impl From<&str> for Failure {
     }
 }
 
-/// What a tool has left out: a count and the first examples for each reason.
+/// The data that a tool has omitted: a count and the first examples for each reason.
 #[derive(Debug, Default)]
 pub struct Omissions {
     reasons: BTreeMap<String, (u64, Vec<String>)>,
@@ -76,7 +76,7 @@ impl Omissions {
         }
     }
 
-    /// Records a condition, however often it is seen.
+    /// Records a condition once, however often it occurs.
     pub fn add_once(&mut self, reason: &str) {
         self.reasons.entry(reason.into()).or_insert((1, Vec::new()));
     }
@@ -90,7 +90,7 @@ impl Omissions {
         self.add(reason, || format_key(db, key));
     }
 
-    /// Names the omissions on standard error.
+    /// Prints the omissions on standard error.
     pub fn print(&self) {
         for (reason, (count, examples)) in &self.reasons {
             errln!("left out: {count} x {reason}");
@@ -100,7 +100,7 @@ impl Omissions {
         }
     }
 
-    /// Prints the omissions, and gives the tool's outcome.
+    /// Prints the omissions, and returns the tool's outcome.
     ///
     /// # Errors
     /// [`Failure::Incomplete`] if there are any, unless [`ALLOW_PARTIAL`] was given.
@@ -116,7 +116,7 @@ impl Omissions {
     }
 }
 
-/// A key for a message: as text where it is UTF-8, and shortened.
+/// Formats a key for a message: truncated, with control characters and invalid UTF-8 escaped.
 pub fn format_key(db: u64, key: &[u8]) -> String {
     let mut text = String::new();
     for chunk in key[..key.len().min(KEY_BYTES_MAX)].utf8_chunks() {

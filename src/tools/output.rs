@@ -55,7 +55,7 @@ pub fn err(text: fmt::Arguments<'_>) {
     let _ = stderr().write_all(redacted(&text.to_string()).as_bytes());
 }
 
-/// Why output was lost, as on a full disk.
+/// The error that lost output, such as a full disk.
 pub fn failure() -> Option<&'static str> {
     FAILURE.get().map(String::as_str)
 }

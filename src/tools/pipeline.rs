@@ -15,10 +15,10 @@ use super::groups::{Group, local_slots};
 use super::link::Link;
 use super::outcome::Omissions;
 
-/// Batches that are sent before the first is answered: one is carried out while the next is made.
+/// Maximum batches in flight: the server runs one while the next is built.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// Errors that would come for all that follows as well.
+/// Errors that all later commands would get too.
 const FATAL: &[&str] = &[
     "CLUSTERDOWN",
     "LOADING",
@@ -44,7 +44,7 @@ struct Batch {
     parts: Vec<GroupBatch>,
     /// The database that is selected at its start.
     db: u64,
-    /// How much of the file is done with once it is answered.
+    /// The input offset that is confirmed once all its replies have arrived.
     position: u64,
 }
 
@@ -54,17 +54,17 @@ pub struct Pipeline {
     groups: Vec<Group>,
     remotes: Vec<RespClient>,
     parts: Vec<GroupBatch>,
-    /// Of all `parts`.
+    /// Total size of `parts`.
     bytes: usize,
     position: u64,
     in_flight: VecDeque<Batch>,
     /// The selected database: now, and at the start of the batch that is being filled.
     db: u64,
     batch_db: u64,
-    /// Whether the server has a database.
+    /// For each database tried so far, whether the server has it.
     databases: BTreeMap<u64, bool>,
-    /// Up to here in the file, everything has arrived. It never passes an omission, so that a resumed import
-    /// reports it again.
+    /// The input offset up to which the server has acknowledged everything. It never passes an omission, so that a
+    /// resumed import reports it again.
     pub confirmed: u64,
     pub refused_keys: u64,
     pub omissions: Omissions,
@@ -74,7 +74,7 @@ impl Pipeline {
     /// Connects to a server, or to all groups if it is a node of a partitioned cluster.
     ///
     /// # Errors
-    /// One cannot be reached, or the groups cannot be listed.
+    /// If a server is unreachable, or the groups cannot be listed.
     pub fn connect(seed: &Endpoint, timeout: Duration) -> Result<Pipeline, String> {
         let mut link = Link::connect(seed.clone(), timeout)?;
         let groups = Group::of_target(&mut link)?;
@@ -116,7 +116,7 @@ impl Pipeline {
     /// Checks that the groups still have their slots, so that a command sent to each has reached all keys.
     ///
     /// # Errors
-    /// One was split, or as [`Pipeline::push`].
+    /// If a group was split, or as [`Pipeline::push`].
     pub fn check_groups(&mut self) -> Result<(), String> {
         let infos = self.call_groups(&["INFO", "cluster"])?;
         let mut groups = self.groups.iter().zip(infos);
@@ -225,7 +225,7 @@ impl Pipeline {
     /// Sends a command whose first argument is its only key, at the latest with the next [`Pipeline::call`].
     ///
     /// # Errors
-    /// The connection's, or one of the server's that would come again and again.
+    /// If the connection fails, or the server replies with one of the `FATAL` errors.
     #[inline]
     pub fn push<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<(), String> {
         self.append(self.group_of(args[1].as_ref()), args);
@@ -244,13 +244,13 @@ impl Pipeline {
         self.bytes += part.bytes.len() - before;
     }
 
-    /// All up to this byte of the file was pushed.
+    /// Records that all input up to this offset was pushed.
     #[inline]
     pub fn set_position(&mut self, position: u64) {
         self.position = position;
     }
 
-    /// Waits until all is answered.
+    /// Sends the current batch and waits for all replies.
     ///
     /// # Errors
     /// As [`Pipeline::push`].
@@ -297,7 +297,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Reads `count` replies of a group, and returns the errors with their numbers.
+    /// Reads `count` replies of a group, and returns the errors with their indexes.
     fn read_errors(&mut self, group: usize, count: usize) -> Result<Vec<(usize, String)>, String> {
         let mut errors = Vec::new();
         for number in 0..count {
@@ -312,7 +312,7 @@ impl Pipeline {
         Ok(errors)
     }
 
-    /// Names the keys of the commands that were refused, by their numbers in a share that begins in `db`.
+    /// Records the keys of rejected commands as omissions. `errors` has indexes into `part`, which starts in `db`.
     fn record_errors(
         &mut self,
         part: &GroupBatch,

@@ -1,4 +1,4 @@
-//! The first pass of an import: it checks the files to their ends, and finds what their commands touch.
+//! The first pass of an import: validates the files completely, and finds the keys that their commands touch.
 
 use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,26 +18,26 @@ use super::loader::corrupt_value;
 use super::progress::Progress;
 use super::records::{InputRecord, each_record};
 
-/// What the files hold.
+/// A summary of the input files.
 #[derive(Default)]
 pub struct Prescan {
     pub bytes: u64,
-    /// The auxiliary fields of the file that [`Prescan::has_catalog`].
+    /// The auxiliary fields of the file for which [`Prescan::has_catalog`] is true.
     pub aux: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The slots that each file holds of those it is read for, in order. Only the snapshot of a group and a partial
-    /// export lack any.
+    /// For each file, in order, the requested slots that it holds. Only a group's snapshot and a partial export lack
+    /// any.
     pub slots: Vec<Vec<SlotRange>>,
     pub has_commands: bool,
-    /// How the last file ends, if too early.
+    /// Set if the last file is truncated.
     pub truncation: Option<String>,
     /// The databases that a `FLUSHDB` or `FLUSHALL` empties.
     pub flushed: [bool; DATABASES],
     has_snapshot: bool,
     /// Hashes of the keys that commands name, in any database.
     touched_keys: HashSet<u64>,
-    /// A command finds its keys as it runs: a script, `SORT .. BY`.
+    /// Some command finds its keys only as it runs: a script, `SORT .. BY`.
     touches_any_key: bool,
-    /// For each database, which of the snapshot's it holds at the end. `None` after a flush.
+    /// For each database, which database of the snapshot it holds after all `SWAPDB`s. `None` after a flush.
     origins: [Option<usize>; DATABASES],
     db: u64,
 }
@@ -46,7 +46,7 @@ impl Prescan {
     /// Reads all files.
     ///
     /// # Errors
-    /// One is damaged.
+    /// If a file is corrupt.
     pub fn of(inputs: &[Input]) -> Result<Prescan, String> {
         let mut prescan = Prescan {
             origins: std::array::from_fn(Some),
@@ -146,7 +146,7 @@ impl Prescan {
             && (self.touches_any_key || self.touched_keys.contains(&xxh3_64(key)))
     }
 
-    /// The database in which any other key of the snapshot ends up. `None`: it is flushed.
+    /// The final database of a snapshot key that is not replayed. `None` if it is flushed.
     #[inline]
     pub fn destination(&self, db: u64) -> Option<u64> {
         if !self.has_commands || db >= DATABASES as u64 {
@@ -159,7 +159,7 @@ impl Prescan {
     }
 }
 
-/// Finds what damage can be found without a checksum.
+/// Decodes every value, to detect corruption in a file without a checksum.
 fn decode_values(input: &Input) -> Result<u64, String> {
     each_record(input, &mut |record, at| match record {
         InputRecord::Item(Item::Entry(entry), dialect) => {

@@ -5,16 +5,15 @@ use std::time::{Duration, Instant};
 
 use super::output::{self, errln};
 
-/// How often it is told, to a terminal and to a file.
+/// Update intervals for a terminal and for a file.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Characters of the bar.
 const BAR_WIDTH: usize = 30;
 
 pub struct Progress {
     label: &'static str,
-    /// Bytes in all; 0: nobody knows.
+    /// 0 if unknown.
     total_bytes: u64,
     started: Instant,
     printed_at: Instant,
@@ -32,16 +31,16 @@ impl Progress {
         }
     }
 
-    /// So many keys, and bytes, are done.
+    /// Reports the keys and bytes processed so far.
     #[inline]
     pub fn update(&mut self, keys: u64, bytes: u64) {
-        // Asking the clock for each key would cost more than many of them do.
+        // Reading the clock would cost more than processing a typical key.
         if keys.is_multiple_of(1024) {
             self.update_batch(keys, bytes);
         }
     }
 
-    /// As [`Progress::update`], for a caller that works in batches.
+    /// Like [`Progress::update`], for a caller that works in batches.
     pub fn update_batch(&mut self, keys: u64, bytes: u64) {
         let interval = if self.is_terminal {
             REDRAW_INTERVAL
@@ -73,7 +72,7 @@ impl Progress {
         }
     }
 
-    /// It is done.
+    /// Prints the final line.
     pub fn finish(self, keys: u64, bytes: u64) {
         let line = self.line(keys, bytes);
         let start = if self.is_terminal { "\r" } else { "" };

@@ -1,4 +1,4 @@
-//! The content of an input file, whatever its format: RDB, AOF, both in one, or JSON lines.
+//! Reads the records of an input file in any format: RDB, AOF, both in one, or JSON lines.
 
 use std::io::{Cursor, Read};
 
@@ -12,10 +12,10 @@ use super::json_read::each_line;
 /// Length of the delimiter that follows a diskless snapshot. `redis-cli --rdb -` leaves it in its output.
 const EOF_MARK_BYTES: usize = 40;
 
-/// The next thing in a file.
+/// One element of an input file.
 pub enum InputRecord<'p> {
     Item(Item<'p>, Dialect),
-    /// A command, its name first. Of a transaction: its commands, if it is complete.
+    /// A command, its name first. The commands of a transaction appear only if it is complete.
     Command(Args<'p>),
     /// The file ends too early, but what came before is usable. The text says how it ends.
     Truncated(&'p str),
@@ -36,13 +36,13 @@ impl InputRecord<'_> {
     }
 }
 
-/// Takes a piece and the offset at which it begins.
+/// A callback for a record and its start offset.
 pub type RecordVisitor<'e> = dyn FnMut(InputRecord<'_>, u64) -> Result<(), String> + 'e;
 
-/// Calls `visit` with all that a file holds. Returns its length after decompression.
+/// Calls `visit` with every record of a file. Returns the file's length after decompression.
 ///
 /// # Errors
-/// The file is damaged, with the offset; or those of `visit`.
+/// If the file is corrupt (with the offset), or `visit` fails.
 pub fn each_record(input: &Input, visit: &mut RecordVisitor<'_>) -> Result<u64, String> {
     let mut is_visitor_error = false;
     let read = read(input, &mut |record, at| {

@@ -21,7 +21,7 @@ const MAY_BE_RELATIVE: [&str; 9] = [
     "set", "expire", "pexpire", "setex", "psetex", "getex", "msetex", "increx", "restore",
 ];
 
-/// A keyspace of its own, and the database that the AOF has selected.
+/// A private keyspace, and the database that the AOF has selected.
 pub struct Replay {
     keyspace: Keyspace,
     catalog: Arc<Catalog>,
@@ -33,7 +33,7 @@ pub struct Replay {
 
 impl Replay {
     /// # Errors
-    /// The catalog's.
+    /// If the catalog rejects the cluster version.
     pub fn new() -> Result<Replay, String> {
         let mut catalog = Catalog::default();
         catalog.apply_change(Change::of_settings(&[]).with_version(version::supported()))?;
@@ -52,10 +52,10 @@ impl Replay {
         self.db = 0;
     }
 
-    /// Takes a key of the snapshot that precedes the commands.
+    /// Loads a key of the snapshot that precedes the commands.
     ///
     /// # Errors
-    /// Its value is damaged.
+    /// If the value is corrupt.
     pub fn load_entry(&mut self, entry: &Entry<'_>, dialect: Dialect) -> Result<(), String> {
         let value = read_value(entry.content, dialect, self.catalog.encodings());
         let value = value.ok_or_else(|| corrupt_value(entry.db, entry.key))?;
@@ -70,7 +70,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Takes a function library of the snapshot.
+    /// Loads a function library of the snapshot.
     pub fn load_library(&mut self, code: &[u8], loader: &mut Loader) {
         if let Err(why) = self.run_words(0, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]) {
             let reason = format!("function library that does not load: {why}");
@@ -78,7 +78,7 @@ impl Replay {
         }
     }
 
-    /// Replays a command. One that fails is an omission: Redis logs only what succeeded.
+    /// Replays a command. A failure is an omission, because Redis logs only commands that succeeded.
     pub fn command(&mut self, args: Args<'_>, loader: &mut Loader) {
         let is = |name| args.is(0, name);
         if is("select") {
@@ -163,7 +163,7 @@ impl Replay {
     /// Sends the resulting state to the target.
     ///
     /// # Errors
-    /// The loader's.
+    /// If the loader fails.
     pub fn finish(self, loader: &mut Loader) -> Result<(), String> {
         for (_, library) in self.catalog.libraries() {
             loader.load_library(library.code)?;
@@ -183,10 +183,10 @@ pub fn is_ignored(args: Args<'_>) -> bool {
     names.iter().any(|name| args.is(0, name))
 }
 
-/// The command that a line of an AOF names.
+/// Looks up a command of an AOF.
 ///
 /// # Errors
-/// Why it cannot be replayed.
+/// If the command cannot be replayed.
 pub fn resolve_logged(db: u64, args: Args<'_>) -> Result<&'static Spec, String> {
     if db >= DATABASES as u64 {
         return Err(format!("command for database {db}; there are {DATABASES}"));
@@ -203,7 +203,7 @@ pub fn resolve_logged(db: u64, args: Args<'_>) -> Result<&'static Spec, String> 
     })
 }
 
-/// Whether a command computes a time from the present. Any other runs at time 0, where no deadline has passed.
+/// Whether a command needs the current time. All others run at time 0, when nothing has expired.
 fn needs_clock(spec: &Spec, args: Args<'_>) -> bool {
     match spec.name {
         "hexpire" | "hpexpire" => true,

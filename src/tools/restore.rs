@@ -37,7 +37,7 @@ With --slots, only the keys of those slots are restored, each from the newest ba
     run: Run::Parsed(run),
 };
 
-/// Endings that make a path in a bucket a file.
+/// Extensions that mark a path in a bucket as a file.
 const FILE_EXTENSIONS: [&str; 3] = [".rdb", ".gz", ".zst"];
 
 fn define(command: Command) -> Command {
@@ -190,7 +190,7 @@ fn locate(word: &str, wanted: Option<SlotRange>) -> Result<Vec<(PathBuf, SlotRan
             None => outln!("restoring {}", name.display()),
         }
     }
-    // A file says itself which slots it holds, whatever its folder is called.
+    // The slots recorded in a file count, not its folder's name.
     let part = |(path, slots)| (path, wanted.map_or(SlotRange::ALL, |_| slots));
     Ok(newest.parts.into_iter().map(part).collect())
 }
@@ -220,7 +220,7 @@ fn apply_metadata(
             omissions.add("setting", || format!("{}: {why}", name.escape_ascii()));
         }
     }
-    // The connection's own user comes last: the restored one may not be allowed to go on.
+    // Restore the connection's own user last: its restored rules may forbid further commands.
     let current_user = target.user.as_deref().unwrap_or("default");
     users.sort_by_key(|(name, _)| name == current_user.as_bytes());
     for (name, rules) in &users {

@@ -16,10 +16,10 @@ use super::servers::{Scan, Servers};
 /// RDB type of a module's value.
 const MODULE: u8 = 7;
 
-/// Copies every key that exists during the whole scan, each as it is when its turn comes.
+/// Copies every key that exists during the whole scan, with the value it has when the scan reaches it.
 ///
 /// # Errors
-/// A connection's, or the loader's.
+/// If a connection or the loader fails.
 pub fn copy(source: &mut Servers, loader: &mut Loader) -> Result<(), String> {
     errln!(
         "copying {} with SCAN and DUMP. This is not a point-in-time copy: writes made meanwhile may be missed. \
@@ -76,7 +76,7 @@ fn load(db: u64, key: &[u8], dump: &Dump, loader: &mut Loader) -> Result<(), Str
     let Some((kind, value)) = content.split_first().filter(is_special) else {
         return loader.load_entry(&entry, dialect);
     };
-    // As a file of one key: its reader splits a large collection, and names a module.
+    // Wrap the dump as a one-key RDB file: the file reader splits a large collection, and identifies a module.
     let mut head = match dialect {
         Dialect::Redis => format!("REDIS{REDIS_VERSION_MAX:04}").into_bytes(),
         Dialect::Valkey => format!("VALKEY{VALKEY_VERSION_MAX:03}").into_bytes(),

@@ -17,7 +17,7 @@ use super::outcome::Omissions;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keys in one round trip: at first, at most, and the size of their values that is aimed at.
+/// Keys per round trip, initially and at most, and the target size of their values.
 const BATCH_KEYS_FIRST: usize = 8;
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES: usize = 4 << 20;
@@ -66,7 +66,7 @@ impl Servers {
     /// Connects to a server, and to all masters if it is a node of a cluster.
     ///
     /// # Errors
-    /// One of them cannot be reached.
+    /// If one of them is unreachable.
     pub fn connect(seed: &Endpoint) -> Result<Servers, String> {
         let mut first = Master::connect(seed.clone())?;
         let mut servers = Servers {
@@ -119,7 +119,7 @@ impl Servers {
     /// Records why a scan may miss keys. To be called before and after it.
     ///
     /// # Errors
-    /// A connection's.
+    /// If a connection fails.
     pub fn check_coverage(&mut self, omissions: &mut Omissions) -> Result<(), String> {
         let (seed, mut problems) = (&self.seed, BTreeSet::new());
         if self.ranges.is_empty() {
@@ -159,19 +159,19 @@ impl Servers {
         Ok(())
     }
 
-    /// Whether it is a replica that is cut off from its master, or still loads.
+    /// Whether the server is a replica whose link to its master is down, or that is still syncing.
     ///
     /// # Errors
-    /// The connection's.
+    /// If the connection fails.
     pub fn is_stale_replica(&mut self) -> Result<bool, String> {
         let info = self.masters[0].link.call(&["INFO", "replication"])?;
         Ok(Info::of(&info).text("master_link_status") == "down")
     }
 
-    /// The databases that may hold keys and that `wants` selects. One that cannot be read is an omission.
+    /// The databases that may hold keys and that `wants` selects. An unreadable one is an omission.
     ///
     /// # Errors
-    /// A connection's.
+    /// If a connection fails.
     pub fn databases(
         &mut self,
         wants: &dyn Fn(u64) -> bool,
@@ -219,12 +219,12 @@ impl Servers {
     /// The code of the function libraries, by name. `None` if a server refuses to list them.
     ///
     /// # Errors
-    /// A connection's.
+    /// If a connection fails.
     pub fn libraries(&mut self, omissions: &mut Omissions) -> Result<Option<Libraries>, String> {
         let mut libraries = BTreeMap::new();
         for master in &mut self.masters {
             let listed = master.link.call(&["FUNCTION", "LIST", "WITHCODE"])?;
-            // Functions came with Redis 7.0. In a later one that does not know the command, it is renamed.
+            // Functions came with Redis 7.0. If a later server does not know the command, it was renamed.
             if let Reply::Error(reason) = &listed
                 && (master.has_pexpiretime || !reason.starts_with("ERR unknown command"))
             {
@@ -256,7 +256,7 @@ impl Servers {
     /// The next keys of a scan, or `None` at its end. A key may come twice.
     ///
     /// # Errors
-    /// `SCAN` is refused, or a connection's.
+    /// If `SCAN` is refused, or a connection fails.
     pub fn next_keys(&mut self, scan: &mut Scan<'_>) -> Result<Option<Vec<Vec<u8>>>, String> {
         let Some(master) = self.masters.get_mut(scan.master) else {
             self.batch_keys = BATCH_KEYS_FIRST;
@@ -290,7 +290,7 @@ impl Servers {
     /// Which of these keys certainly exist.
     ///
     /// # Errors
-    /// A connection's.
+    /// If a connection fails.
     pub fn exist(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<bool>, String> {
         let mut found = vec![false; keys.len()];
         self.by_master(db, keys, |master, indexes| {
@@ -306,7 +306,7 @@ impl Servers {
     /// The values and expiries of these keys.
     ///
     /// # Errors
-    /// A connection's.
+    /// If a connection fails.
     pub fn fetch(&mut self, db: u64, keys: &[Vec<u8>]) -> Result<Vec<Fetched>, String> {
         let mut found: Vec<Fetched> = keys.iter().map(|_| Fetched::Absent).collect();
         let mut bytes = 0;
@@ -432,7 +432,7 @@ impl Master {
             if db != 0 {
                 return Ok(Selected::Refused);
             }
-            // A new connection is there without asking.
+            // A new connection starts in database 0, without `SELECT`.
             self.link = Link::connect(self.link.endpoint.clone(), TIMEOUT)?;
         }
         self.db = db;

@@ -17,10 +17,10 @@ use super::groups::{Group, unknown_owner};
 use super::link::{Link, other_masters};
 use super::outcome::{ALLOW_PARTIAL, Omissions};
 
-/// How long the server may be silent. An older release sends nothing while it writes its checkpoint.
+/// Read timeout. An older release sends nothing while it writes its checkpoint.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a group's node may be silent before it is asked for its snapshot. One without a quorum answers after 5 s.
+/// Read timeout for a group's node until its snapshot is requested. A node without a quorum replies after 5 s.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The error of a tool that has left out every group.
@@ -38,7 +38,7 @@ const SLOTS_HEAD_BYTES: usize = 48;
 /// The RDB type of a stream without counters and active times.
 const PLAIN_STREAM: u8 = 15;
 
-/// What kind of server answers.
+/// The kind of server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Product {
     Quorate,
@@ -64,7 +64,7 @@ impl Product {
 /// Records a group that cannot be read, if the user accepts that.
 ///
 /// # Errors
-/// `reason`, if not, or if it is the only group.
+/// Returns `reason` if the user does not, or if this is the only group.
 pub fn omit_group(
     slots: SlotRange,
     reason: String,
@@ -79,7 +79,7 @@ pub fn omit_group(
             "the group of slots {slots}: {reason}; {ALLOW_PARTIAL} saves the other groups"
         ));
     }
-    // A reason for each, so that all are named.
+    // A separate reason per group, so that all are printed.
     omissions.add(&format!("the group of slots {slots}"), || reason);
     Ok(())
 }
@@ -89,7 +89,7 @@ pub struct Source {
     pub link: Link,
     pub product: Product,
     pub group: Group,
-    /// It could not confirm that it has every acknowledged write.
+    /// The node could not confirm that it has every acknowledged write.
     pub may_lag: bool,
     /// `None` if `INFO` was refused.
     info: Option<Info>,
@@ -100,7 +100,7 @@ impl Source {
     /// Records the keys that their snapshots will not have.
     ///
     /// # Errors
-    /// A connection's, or the groups cannot be listed. See [`omit_group`] for a group that is down.
+    /// If a connection fails, or the groups cannot be listed. See [`omit_group`] for a group that is down.
     pub fn connect_all(
         seed: &Endpoint,
         arguments: &Arguments,
@@ -226,7 +226,7 @@ impl Source {
         Ok(())
     }
 
-    /// That of Redis which the server claims. `None` if `INFO` was refused.
+    /// The major Redis version that the server reports. `None` if `INFO` was refused.
     pub fn major_version(&self) -> Option<u32> {
         let version = self.info.as_ref()?.field("redis_version")?;
         version.split('.').next()?.parse().ok()

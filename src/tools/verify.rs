@@ -1,4 +1,4 @@
-//! `quorate verify`: whether a file is intact, and holds only what quorate has.
+//! `quorate verify`: whether a file is intact, and holds only data that quorate supports.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -58,7 +58,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     omissions.finish(arguments)
 }
 
-/// What a piece counts as. `db` is the database that an AOF has selected.
+/// Validates a record, and returns the category to count it in. `db` is the database that an AOF has selected.
 fn check(
     record: InputRecord<'_>,
     db: &mut u64,

@@ -8,7 +8,7 @@ use crate::session::{self, Redirect, RedirectLookup, TrackingMode};
 
 use super::exchange::Tracking;
 
-/// What `CLIENT TRACKING` asks for.
+/// The options of `CLIENT TRACKING`.
 #[derive(Default)]
 struct Options<'a> {
     is_bcast: bool,
@@ -50,7 +50,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The mode that they ask for of a connection that is in the mode `before`.
+    /// Validates the options against the current mode, `before`, and returns the new mode.
     fn mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
         let was_bcast = before == TrackingMode::Broadcast;
         let flips_opt = (self.opts_in && before == TrackingMode::OptOut)
@@ -80,8 +80,8 @@ impl<'a> Options<'a> {
 }
 
 impl Tracking {
-    /// `CLIENT TRACKING ON|OFF [option ..]`. Where another connection is named, the request waits until every
-    /// core has answered `find_target`, which is called with its id.
+    /// `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, calls `find_target` with the target's id, and waits until
+    /// every core has responded.
     ///
     /// # Errors
     /// The user may not read all keys with the prefixes.
@@ -154,7 +154,7 @@ impl Tracking {
         Ok(())
     }
 
-    /// A connection does not track any more, if it did.
+    /// Turns tracking off for a connection, if it is on.
     pub fn end_tracking(&mut self, client: &mut Client, id: u64) {
         if client.session.tracking.is_on() {
             client.session.tracking = session::Tracking::default();
@@ -202,7 +202,7 @@ fn may_read_from(user: &User, prefix: &[u8]) -> bool {
     selectors.any(|one| one.may_read_from(prefix))
 }
 
-/// Whether a connection may get invalidations for every key with one of these prefixes; none stands for all keys.
+/// Whether a connection may read every key with one of these prefixes. An empty list means all keys.
 fn may_track_prefixes(client: &Client, prefixes: &[&[u8]]) -> bool {
     let login = &client.session.login;
     match (login.user().filter(|_| !login.is_unrestricted()), prefixes) {
@@ -212,7 +212,7 @@ fn may_track_prefixes(client: &Client, prefixes: &[&[u8]]) -> bool {
     }
 }
 
-/// Bytes that a prefix takes in the tables of its core, about.
+/// Approximate memory that a prefix takes in its core's tables.
 fn bytes_of(prefix: &[u8]) -> usize {
     prefix.len() + 200
 }
@@ -238,8 +238,8 @@ pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) ->
     Err(Error::fixed(text))
 }
 
-/// A request is through: what `CLIENT CACHING` has announced was for it. That holds for a transaction as a
-/// whole, and not for what the connection says of itself meanwhile.
+/// Clears the `CLIENT CACHING` override after a request. It lasts for a whole transaction, and `CLIENT` subcommands do
+/// not consume it.
 #[cold]
 pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
     let is_client_command = spec.is_some_and(|spec| spec.name.starts_with("client|"));

@@ -9,7 +9,7 @@ use super::message::{ClientRef, Invalidation, Redirected, TrackingMessage};
 use super::prefixes::Changed;
 
 impl Tracking {
-    /// Tells connections of this core what they are to forget. Answers whether there was anything.
+    /// Writes the pending invalidations to this core's connections. Returns whether there were any.
     pub fn deliver(&mut self, clients: &mut impl Clients) -> bool {
         if !self.has_pending() {
             return false;
@@ -43,7 +43,7 @@ impl Tracking {
         true
     }
 
-    /// Tells those who follow a prefix which of its keys have changed.
+    /// Sends a prefix's changed keys to its `BCAST` clients.
     fn send_bcast(&mut self, ids: &[u64], changed: &Changed, clients: &mut impl Clients) {
         let all = Invalidation::keys(changed.keys().map(|key| &**key));
         for id in ids {
@@ -67,7 +67,7 @@ impl Tracking {
         }
     }
 
-    /// Tells a connection, or whom it has named, what to forget.
+    /// Sends an invalidation to a connection, or to its redirect target.
     fn send_invalidation(
         &mut self,
         id: u64,
@@ -92,7 +92,7 @@ impl Tracking {
         }
     }
 
-    /// Takes what another core tells. Answers what is to be told to it.
+    /// Handles a message from another core, and returns the response, if any.
     pub fn receive(
         &mut self,
         message: TrackingMessage,
@@ -120,8 +120,7 @@ impl Tracking {
     }
 }
 
-/// Takes messages for connections of this core that others have named. Answers which of these have named one
-/// that is gone.
+/// Delivers invalidations to redirect targets on this core. Returns the tracking connections whose target has closed.
 fn deliver_redirected(redirected: Vec<Redirected>, clients: &mut impl Clients) -> Vec<u64> {
     let mut broken = Vec::new();
     for one in redirected {
@@ -130,7 +129,7 @@ fn deliver_redirected(redirected: Vec<Redirected>, clients: &mut impl Clients) -
             continue;
         };
         let session = &client.session;
-        // In RESP2 nothing but a listener expects messages.
+        // In RESP2 only a subscriber can receive messages.
         if session.protocol == Protocol::Resp3 || session.role == Role::Subscriber {
             let message = one.invalidation.message(session.protocol);
             push(one.to, &message, clients);
@@ -139,7 +138,7 @@ fn deliver_redirected(redirected: Vec<Redirected>, clients: &mut impl Clients) -
     broken
 }
 
-/// Tells connections of this core that those are gone who were told in their stead.
+/// Notifies connections of this core that their redirect target has closed.
 fn notify_broken_redirects(ids: &[u64], clients: &mut impl Clients) {
     for id in ids {
         let Some(client) = clients.client(*id) else {

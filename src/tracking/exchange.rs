@@ -13,39 +13,39 @@ use super::prefixes::Prefixes;
 use super::table::{Readers, Table};
 use super::trackers::Trackers;
 
-/// One core's part.
+/// One core's tracking state.
 pub struct Tracking {
     pub(super) core: usize,
     pub(super) layout: Layout,
     /// Whether any connection of the node tracked at the last [`Tracking::refresh`].
     pub(super) is_active: bool,
     pub(super) prefixes: Prefixes,
-    /// Who has read the keys of this core's shard.
+    /// The readers of the keys in this core's shard.
     pub(super) table: Table,
     /// See `tracking-table-max-keys`.
     keys_max: usize,
-    /// For each core, this one included, what its connections are to forget.
+    /// Pending invalidations for each core, including this one.
     pub(super) stale: Vec<StaleKeys>,
-    /// For each core, this one included, messages for those that others here have named.
+    /// Pending messages for `REDIRECT` targets on each core, including this one.
     pub(super) redirected: Vec<Vec<Redirected>>,
-    /// Every connection of this core is to forget everything.
+    /// Every tracking connection of this core must drop its whole cache.
     pub(super) invalidate_all: bool,
-    /// When that was so last because the node was cut off; Unix ms.
+    /// When everything was last invalidated because the node had no leader, in Unix ms.
     isolated_flush_ms: Option<u64>,
 }
 
-/// How much is tracked on one core, or on several together.
+/// Tracking statistics of one core, or merged from several.
 #[derive(Debug, Default)]
 pub struct TrackingStats {
     pub clients: usize,
     pub keys: usize,
     pub items: usize,
-    /// Cores may have the same ones.
+    /// A set, since several cores may have the same prefix.
     pub prefixes: HashSet<Arc<[u8]>>,
 }
 
 impl TrackingStats {
-    /// Adds what is tracked on another core.
+    /// Adds another core's statistics.
     pub fn merge(&mut self, other: &TrackingStats) {
         self.clients += other.clients;
         self.keys += other.keys;
@@ -55,7 +55,6 @@ impl TrackingStats {
 }
 
 impl Tracking {
-    /// Nobody on `core` tracks.
     pub fn new(core: usize, layout: Layout, trackers: Trackers) -> Tracking {
         Tracking {
             core,
@@ -71,7 +70,7 @@ impl Tracking {
         }
     }
 
-    /// Follows `tracking-table-max-keys`: each shard has its part of it.
+    /// Applies `tracking-table-max-keys`, divided evenly among the shards.
     pub fn set_keys_max(&mut self, keys_max: usize) {
         self.keys_max = keys_max.div_ceil(self.layout.shards);
     }
@@ -89,23 +88,23 @@ impl Tracking {
         self.is_active
     }
 
-    /// Connection `id` does not track any more, or is gone.
+    /// Removes connection `id`, which has closed or turned tracking off.
     pub fn remove_client(&mut self, id: u64) {
         self.prefixes.unregister(id);
     }
 
-    /// Lets go of what is not to be kept, a part each turn: prefixes of connections that are gone, and keys for
-    /// which there is no room. Answers whether there is more.
+    /// Does a bounded amount of cleanup: removes the prefixes of closed connections and evicts excess keys. Returns
+    /// whether more remains.
     pub fn clean_up(&mut self) -> bool {
         let more = self.prefixes.clean_up(CLEANUP_PER_ITERATION_MAX);
         if !self.prefixes.trackers().is_active() {
-            // Whoever begins has read nothing.
+            // No client tracks, and one that starts later has read nothing yet.
             self.table.clear();
         }
         more | self.evict(CLEANUP_PER_ITERATION_MAX)
     }
 
-    /// Forgets keys for which there is no room, so many at most. Answers whether there may be more of them.
+    /// Evicts and invalidates up to `keys_max` excess keys. Returns whether more may remain.
     fn evict(&mut self, keys_max: usize) -> bool {
         for _ in 0..keys_max {
             let Some(evicted) = self.table.evict(self.keys_max, self.layout.shards) else {
@@ -124,14 +123,14 @@ impl Tracking {
         }
     }
 
-    /// Somebody has read a key of this core's shard.
+    /// Records a read of a key in this core's shard.
     pub(super) fn track_key(&mut self, key: &[u8], by: ClientRef) {
         self.table.insert(key, by);
-        // Where far less is allowed suddenly, the turns see to it.
+        // If the limit was lowered sharply, `clean_up` evicts the rest over later iterations.
         self.evict(2);
     }
 
-    /// A key of this core's shard has changed: who has read it is told.
+    /// Invalidates a changed key of this core's shard for its readers.
     pub(super) fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
         if let Some(readers) = self.table.remove(key) {
             self.notify_readers(readers, by);
@@ -146,7 +145,7 @@ impl Tracking {
         }
     }
 
-    /// Any key has changed on this core: the cores are told where somebody follows prefixes.
+    /// Queues a changed key for every core that has `BCAST` clients.
     pub(super) fn broadcast_key(&mut self, key: &[u8], by: Option<ClientRef>) {
         let mut shared: Option<Arc<[u8]>> = None;
         for core in 0..self.layout.cores {
@@ -157,19 +156,19 @@ impl Tracking {
         }
     }
 
-    /// Whole databases have changed: every connection of this core is to drop its cache.
+    /// Makes every connection of this core drop its cache, after entire databases changed.
     pub(super) fn flushed(&mut self) {
         self.table.clear();
         self.invalidate_all = true;
     }
 
-    /// The keys of this core's shard are being replaced, and nobody reads them.
+    /// Clears the table while this core's shard is being replaced and serves no reads.
     pub fn clear_readers(&mut self) {
         self.table.clear();
     }
 
-    /// About ten times a second: while the node is cut off from its leader, changes go unheard, and nothing is
-    /// kept for long.
+    /// Called about ten times a second. A node without a leader misses changes, so it periodically invalidates
+    /// everything.
     pub fn check_isolation(&mut self, is_isolated: bool, now_ms: u64) {
         let last_ms = self.isolated_flush_ms.filter(|_| is_isolated);
         let is_due = |last_ms: u64| now_ms.abs_diff(last_ms) >= TRACKING_LEADERLESS_FLUSH_MS;
@@ -194,14 +193,14 @@ impl Tracking {
         }
     }
 
-    /// Whether connections of this core are to be told something.
+    /// Whether invalidations are pending for this core's connections.
     pub(super) fn has_pending(&self) -> bool {
         self.invalidate_all
             || !self.stale[self.core].is_empty()
             || !self.redirected[self.core].is_empty()
     }
 
-    /// Whether the next turn has something to tell, or to let go of.
+    /// Whether the next iteration has invalidations to send or cleanup to do.
     pub fn has_work(&self) -> bool {
         let is_over = self.table.is_over_limit(self.keys_max, self.layout.shards);
         self.has_pending() || self.prefixes.needs_cleanup() || is_over
@@ -212,7 +211,6 @@ impl Tracking {
         self.prefixes.clients().next().is_some()
     }
 
-    /// How much is tracked on this core.
     pub fn stats(&self) -> TrackingStats {
         TrackingStats {
             clients: self.prefixes.clients().count(),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use crate::resp::{Protocol, encode_array_header, encode_bulk};
 use crate::shard::Caller;
 
-/// Who listens in RESP2 gets its messages as if they came on this channel.
+/// The channel on which RESP2 subscribers receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// Bits of what a core knows a connection by.
+/// The width of a per-core client id.
 const CLIENT_BITS: u32 = 56;
 
-/// A connection of this node: its core, and what that knows it by.
+/// Identifies a connection within the node, by its core and its client id there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientRef(u64);
 
@@ -20,7 +20,7 @@ impl ClientRef {
         ClientRef((core as u64) << CLIENT_BITS | client)
     }
 
-    /// Whom a command was taken from; `None` for one of the node's own.
+    /// The connection that sent a command. `None` for an internal command.
     pub fn of(caller: &Caller) -> Option<ClientRef> {
         let is_connection = caller.client >> CLIENT_BITS == 0;
         is_connection.then(|| ClientRef::new(caller.origin(), caller.client))
@@ -35,31 +35,30 @@ impl ClientRef {
     }
 }
 
-/// What one core tells another.
+/// A tracking message between cores.
 pub enum TrackingMessage {
-    /// To the keys' own core: somebody has read them.
+    /// To the keys' owning core: this client has read them.
     Read(ClientRef, Vec<Box<[u8]>>),
-    /// To the keys' own core: they have changed, by whom.
+    /// To the keys' owning core: they were changed, by this client if any.
     Changed(Option<ClientRef>, Vec<Box<[u8]>>),
-    /// Whole databases have changed: nothing is left of what was read, and the receiver's connections are to
-    /// forget everything.
+    /// Entire databases have changed: the receiver clears its table and invalidates everything.
     Flushed,
-    /// The sender's shard has other keys: the receiver's connections are to forget everything.
+    /// The sender's shard was replaced: the receiver invalidates everything.
     Replaced,
-    /// What connections of the receiver are to forget.
+    /// Invalidations for the receiver's connections.
     Stale(StaleKeys),
-    /// The same for connections of the sender that have others told in their stead.
+    /// Invalidations that the sender's connections redirect to the receiver's.
     Redirected(Vec<Redirected>),
-    /// To connections of the receiver: those that are told in their stead are gone.
+    /// The redirect targets of these connections of the receiver have closed.
     Broken(Vec<u64>),
 }
 
-/// What connections of one core are to forget.
+/// Pending invalidations for one core's connections.
 #[derive(Default)]
 pub struct StaleKeys {
-    /// Keys that a connection has read, and whether it has changed them itself.
+    /// Per reader: its id, whether it made the change itself, and the invalidation.
     pub(super) read: Vec<(u64, bool, Invalidation)>,
-    /// Keys that somebody there may follow, and who has changed them.
+    /// Changed keys that may match a `BCAST` prefix there, each with its writer.
     pub(super) changed: Vec<(Arc<[u8]>, Option<ClientRef>)>,
 }
 
@@ -69,18 +68,18 @@ impl StaleKeys {
     }
 }
 
-/// A message for a connection that another one has named.
+/// An invalidation for a `REDIRECT` target.
 pub struct Redirected {
     pub(super) to: u64,
-    /// The one that has named it.
+    /// The tracking connection that set the redirect.
     pub(super) from: u64,
     pub(super) invalidation: Invalidation,
 }
 
-/// What a connection is told to forget.
+/// The payload of an invalidation message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Invalidation {
-    /// Keys, as an array that is written already.
+    /// Keys, as an encoded RESP array.
     Keys(Arc<[u8]>),
     Everything,
 }
@@ -93,8 +92,8 @@ impl Invalidation {
         Invalidation::Keys(bytes.into())
     }
 
-    /// The message, for [`Client::push`](crate::client::Client::push): of its own kind in RESP3; in RESP2 as one
-    /// of a channel.
+    /// Encodes the message for [`Client::push`](crate::client::Client::push): an `invalidate` push in RESP3, or a
+    /// pub/sub message in RESP2.
     pub fn message(&self, protocol: Protocol) -> Vec<u8> {
         let mut message = Vec::new();
         let null: &[u8] = match protocol {

@@ -1,14 +1,14 @@
 //! Client-side caching (`CLIENT TRACKING`). Each core has one [`Tracking`].
 //!
 //! Every node applies every change and invalidates for its own connections, so nodes exchange nothing. The core of a
-//! key's shard remembers the key's readers; a change invalidates each of them once and forgets them. In `BCAST` mode a
-//! connection gets an invalidation for every changed key with one of its prefixes. As in Redis, a name stands for that
-//! key in all databases.
+//! key's shard records the key's readers; a change invalidates each of them once and removes them. In `BCAST` mode a
+//! connection gets an invalidation for every changed key with one of its prefixes. As in Redis, a key name covers all
+//! databases.
 //!
 //! Invariants
 //! - No client keeps a stale value: a read is recorded on the key's shard in the step in which it runs, and an
 //!   invalidation follows every reply that its connection awaited when it arrived.
-//! - What a multi-shard command read and changed reaches the keys' own cores before the keys return.
+//! - A multi-shard command's reads and changes reach the keys' owning cores before the lent keys return.
 //! - A key that is evicted from the tracking table is invalidated.
 //! - A node without a leader learns of no changes, so it invalidates everything.
 //!

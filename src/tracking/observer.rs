@@ -1,7 +1,7 @@
 //! Observes what the commands on this core read and change.
 //!
-//! A multi-shard command also touches keys that other cores have lent. Those cores are told at once, before the keys
-//! return, so no read or write comes in between.
+//! A multi-shard command also touches keys that other cores have lent. Those cores are notified at once, before the
+//! keys return, so no read or write comes in between.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub const EVENTS: Events = Events::of(&[
 type KeysByCore = BTreeMap<usize, Vec<Box<[u8]>>>;
 
 impl Tracking {
-    /// A command has run, on every shard that it runs on. Called where somebody tracks.
+    /// Called after a command, on every shard that ran it, while tracking is active.
     #[cold]
     pub fn on_command(
         &mut self,
@@ -38,7 +38,7 @@ impl Tracking {
         caller: Option<&Caller>,
         out: &mut impl Outbox<TrackingMessage>,
     ) {
-        // These change databases as a whole, wherever their keys lie. No core reads before it hears of it.
+        // These commands change entire databases on all shards. Every core gets the message before its next read.
         if spec.route == Route::WriteAll(Combine::First) {
             self.flushed();
             self.broadcast(|| TrackingMessage::Flushed, out);
@@ -49,7 +49,7 @@ impl Tracking {
         }
     }
 
-    /// A connection has run a command, and what it reads is to be remembered.
+    /// Records the keys that a tracking connection's command has read.
     pub fn on_read(
         &mut self,
         by: ClientRef,
@@ -57,7 +57,7 @@ impl Tracking {
         args: Args<'_>,
         out: &mut impl Outbox<TrackingMessage>,
     ) {
-        // Of a script and of a transaction, each command is heard of by itself.
+        // The commands in a script or transaction are reported individually.
         let has_nested = matches!(spec.group, Group::Scripting | Group::Transactions);
         if !spec.flags.has(Flags::READONLY) || has_nested {
             return;
@@ -76,7 +76,7 @@ impl Tracking {
         }
     }
 
-    /// A command has changed keys. Called where somebody tracks.
+    /// Invalidates the keys that a command changed. Called only while tracking is active.
     #[cold]
     pub fn on_changes(
         &mut self,
@@ -99,7 +99,7 @@ impl Tracking {
         }
     }
 
-    /// This core's shard has other keys now: every connection is to forget everything.
+    /// Invalidates everything on all cores, after this core's shard was replaced.
     pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
         self.invalidate_all = true;
         self.broadcast(|| TrackingMessage::Replaced, out);

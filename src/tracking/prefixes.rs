@@ -11,37 +11,35 @@ use crate::resp::Error;
 use super::message::ClientRef;
 use super::trackers::Trackers;
 
-/// Prefixes of one connection. None begins as another one does, but for the empty one, which is not looked at
-/// when it comes.
+/// One connection's prefixes. They do not overlap, except for the implicit empty prefix, which is added unchecked.
 type ClientPrefixes = BTreeSet<Arc<[u8]>>;
 
-/// Who follows a prefix, and which of its keys have changed.
+/// The clients registered for a prefix, and its changed keys.
 #[derive(Default)]
 struct PrefixEntry {
     clients: IndexSet<u64>,
     changed: Changed,
 }
 
-/// Keys in order, and who has changed them; nobody where several have.
+/// Changed keys in order, each with its writer, or `None` if there were several.
 pub(super) type Changed = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
 
-/// Those of one core.
+/// One core's tracking connections and their prefixes.
 pub(super) struct Prefixes {
     core: usize,
     trackers: Trackers,
-    /// Connections that track, whatever they follow.
+    /// All tracking connections, including those without prefixes.
     clients: IndexMap<u64, ClientPrefixes>,
     by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
     /// How many prefixes there are of each length.
     lengths: BTreeMap<usize, usize>,
-    /// Prefixes of which keys have changed.
+    /// Prefixes that have changed keys.
     changed: BTreeSet<Arc<[u8]>>,
-    /// What connections followed that are gone, and still stand above.
+    /// Prefixes of removed connections that are still in `by_prefix`.
     pending_removal: Vec<(u64, ClientPrefixes)>,
 }
 
 impl Prefixes {
-    /// Nobody on `core` tracks.
     pub fn new(core: usize, trackers: Trackers) -> Prefixes {
         Prefixes {
             core,
@@ -58,7 +56,7 @@ impl Prefixes {
         &self.trackers
     }
 
-    /// Connection `id` tracks, and follows these prefixes besides those that it does.
+    /// Registers connection `id` as tracking, and adds these prefixes to its existing ones.
     pub fn register(&mut self, id: u64, prefixes: &[&[u8]]) {
         if !self.clients.contains_key(&id) {
             self.trackers.add_client();
@@ -77,7 +75,7 @@ impl Prefixes {
         }
     }
 
-    /// Connection `id` does not track any more, or is gone. What it followed goes with [`Prefixes::clean_up`].
+    /// Unregisters connection `id`. Its prefixes are removed later by [`Prefixes::clean_up`].
     pub fn unregister(&mut self, id: u64) {
         if let Some(registered) = self.clients.swap_remove(&id) {
             self.trackers.remove_client();
@@ -87,8 +85,7 @@ impl Prefixes {
         }
     }
 
-    /// Takes out what gone connections followed, `prefixes_max` prefixes at most. Answers whether there are
-    /// more.
+    /// Removes up to `prefixes_max` prefixes of unregistered connections. Returns whether more remain.
     pub fn clean_up(&mut self, prefixes_max: usize) -> bool {
         for _ in 0..prefixes_max {
             let Some((id, registered)) = self.pending_removal.last_mut() else {
@@ -96,7 +93,7 @@ impl Prefixes {
             };
             let id = *id;
             match registered.pop_last() {
-                // It may track again by now.
+                // The connection has registered this prefix again.
                 Some(prefix) if self.of(id).is_some_and(|now| now.contains(&prefix)) => {}
                 Some(prefix) => self.remove_prefix(id, &prefix),
                 None => drop(self.pending_removal.pop()),
@@ -124,7 +121,6 @@ impl Prefixes {
         }
     }
 
-    /// Whether there is something to clear up.
     pub fn needs_cleanup(&self) -> bool {
         !self.pending_removal.is_empty()
     }
@@ -134,17 +130,17 @@ impl Prefixes {
         self.clients.keys().copied()
     }
 
-    /// What connection `id` follows.
+    /// The prefixes of connection `id`.
     pub fn of(&self, id: u64) -> Option<&ClientPrefixes> {
         self.clients.get(&id)
     }
 
-    /// Every prefix that is followed here.
+    /// Every prefix registered on this core.
     pub fn all(&self) -> impl Iterator<Item = &Arc<[u8]>> {
         self.by_prefix.keys()
     }
 
-    /// A key has changed: noted for those who follow it. O(lengths of prefixes).
+    /// Records a changed key under each matching prefix. O(distinct prefix lengths).
     pub fn change(&mut self, key: &Arc<[u8]>, by: Option<ClientRef>) {
         for (length, _) in self.lengths.range(..=key.len()) {
             let found = self.by_prefix.get_key_value(&key[..*length]);
@@ -161,7 +157,7 @@ impl Prefixes {
         }
     }
 
-    /// Takes what has changed, prefix by prefix in order, with who follows each.
+    /// Takes the changed keys of each prefix in order, with the prefix's clients.
     pub fn take_changed(&mut self) -> Vec<(Vec<u64>, Changed)> {
         let prefixes = std::mem::take(&mut self.changed);
         let entries = prefixes.iter().filter_map(|prefix| {
@@ -172,8 +168,8 @@ impl Prefixes {
         entries.collect()
     }
 
-    /// Why connection `id` cannot follow these prefixes besides those that it does: it would be told twice of a
-    /// key. O(n log n).
+    /// The error if these prefixes overlap each other or those of connection `id`, which would invalidate a key twice.
+    /// O(n log n).
     pub fn overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
         let overlaps = overlapping(prefixes);
         prefixes.iter().enumerate().find_map(|(at, prefix)| {
@@ -200,9 +196,9 @@ fn overlap_error(prefix: &[u8], which: &str, other: &[u8]) -> Error {
     ))
 }
 
-/// The prefix that begins as this one does, or the other way round.
+/// A registered prefix that starts with `prefix`, or that `prefix` starts with.
 fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [u8]> {
-    // Whatever lies between a prefix and what begins with it begins with it as well.
+    // Only the neighbours need checking: strings with a common prefix are contiguous in sort order.
     let before = registered.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(prefix)));
     let after = registered.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
     let empty = registered.first().filter(|first| first.is_empty());
@@ -213,12 +209,12 @@ fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [
     empty.or(before).or(after).map(|other| &**other)
 }
 
-/// For each prefix whether it begins as another one does, or the other way round.
+/// For each prefix, whether it overlaps another.
 fn overlapping(prefixes: &[&[u8]]) -> Vec<bool> {
     let mut overlaps = vec![false; prefixes.len()];
     let mut sorted: Vec<usize> = (0..prefixes.len()).collect();
     sorted.sort_by_key(|at| prefixes[*at]);
-    // Each of these begins with the one before it.
+    // A stack in which each prefix extends the one below it.
     let mut open: Vec<usize> = Vec::new();
     for at in sorted {
         while open
@@ -274,7 +270,7 @@ mod tests {
                 Some(expected) => assert!(message.contains(expected), "{given}: {message}"),
             }
         }
-        // As in Redis, the empty one comes unseen and then overlaps with all.
+        // As in Redis, the empty prefix is added unchecked, and then overlaps every other.
         prefixes.register(1, &[b""]);
         let message = prefixes.overlap(1, &[b"zz"]).unwrap().0;
         assert!(message.contains("existing prefix ''"), "{message}");
@@ -325,7 +321,7 @@ mod tests {
         let trackers = prefixes.trackers().clone();
         prefixes.unregister(1);
         prefixes.unregister(1);
-        // It comes back before that is through.
+        // The client registers again before the cleanup.
         prefixes.register(1, &words("b"));
         assert!(prefixes.clean_up(1));
         while prefixes.clean_up(1) {}

@@ -9,27 +9,27 @@ use crate::rt::discard;
 
 use super::message::ClientRef;
 
-/// Bytes that a key takes besides its name and its readers, about.
+/// Approximate overhead of a key, excluding its name and readers.
 const KEY_BYTES: usize = 120;
 
-/// A key with those who have read it.
+/// A key with its readers.
 pub(super) type Readers = (Arc<[u8]>, Vec<ClientRef>);
 
-/// Those of one core's keys.
+/// The readers of one core's keys.
 #[derive(Default)]
 pub(super) struct Table {
     /// The readers of a key are sorted.
     keys: IndexMap<Arc<[u8]>, Vec<ClientRef>>,
-    /// Readers of all keys.
+    /// The total number of readers over all keys.
     items: usize,
-    /// What all this takes, about.
+    /// Approximate memory usage.
     bytes: usize,
-    /// Place of the key that has to go next where there is no room.
+    /// The round-robin eviction cursor.
     next: usize,
 }
 
 impl Table {
-    /// Somebody has read a key.
+    /// Records a reader of a key.
     pub fn insert(&mut self, key: &[u8], by: ClientRef) {
         let added = match self.keys.get_mut(key) {
             Some(readers) => match readers.binary_search(&by) {
@@ -48,25 +48,24 @@ impl Table {
         self.bytes += added + size_of::<ClientRef>();
     }
 
-    /// Forgets a key. Answers who had read it.
+    /// Removes a key and returns its readers.
     pub fn remove(&mut self, key: &[u8]) -> Option<Readers> {
         let (_, key, readers) = self.keys.swap_remove_full(key)?;
         Some(self.account_removal(key, readers))
     }
 
-    /// Whether there are more than `keys_max` keys (0: any number), or they take more than the part of one of
-    /// so many `shards`.
+    /// Whether the table exceeds `keys_max` keys (0 for no limit), or one shard's share of the memory limit.
     pub fn is_over_limit(&self, keys_max: usize, shards: usize) -> bool {
         let has_too_many = keys_max > 0 && self.keys.len() > keys_max;
         has_too_many || self.bytes > TRACKED_BYTES_MAX / shards
     }
 
-    /// Forgets one key where the table [is over](Table::is_over_limit).
+    /// Evicts one key if the table [is over its limit](Table::is_over_limit).
     pub fn evict(&mut self, keys_max: usize, shards: usize) -> Option<Readers> {
         if !self.is_over_limit(keys_max, shards) {
             return None;
         }
-        // The last one takes its place, and has its turn a round later.
+        // The last key is swapped into the hole, so it is not considered until the next round.
         self.next = (self.next + 1) % self.keys.len();
         let (key, readers) = self.keys.swap_remove_index(self.next)?;
         Some(self.account_removal(key, readers))
@@ -78,7 +77,6 @@ impl Table {
         (key, readers)
     }
 
-    /// Forgets everything.
     pub fn clear(&mut self) {
         if self.keys.is_empty() {
             return;
@@ -89,12 +87,11 @@ impl Table {
         }
     }
 
-    /// How many keys there are.
     pub fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// How many readers they have together.
+    /// The total number of readers over all keys.
     pub fn items(&self) -> usize {
         self.items
     }

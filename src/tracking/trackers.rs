@@ -6,19 +6,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Those of all cores.
+/// The tracking flags that all cores share.
 #[derive(Clone)]
 pub struct Trackers(Arc<Shared>);
 
 struct Shared {
-    /// Connections that track.
+    /// The number of tracking connections.
     count: AtomicUsize,
-    /// By core, whether a connection there follows a prefix.
+    /// For each core, whether it has a `BCAST` prefix.
     has_prefixes: Box<[AtomicBool]>,
 }
 
 impl Trackers {
-    /// Nobody tracks.
     pub fn new(cores: usize) -> Trackers {
         Trackers(Arc::new(Shared {
             count: AtomicUsize::new(0),
@@ -31,22 +30,19 @@ impl Trackers {
         self.0.count.load(Ordering::SeqCst) > 0
     }
 
-    /// One more connection tracks.
     pub fn add_client(&self) {
         self.0.count.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// One less does.
     pub fn remove_client(&self) {
         self.0.count.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Whether somebody on `core` follows a prefix.
+    /// Whether `core` has a `BCAST` prefix.
     pub fn has_prefixes(&self, core: usize) -> bool {
         self.0.has_prefixes[core].load(Ordering::SeqCst)
     }
 
-    /// Somebody on `core` follows a prefix from now on, or nobody does.
     pub fn set_has_prefixes(&self, core: usize, has_prefixes: bool) {
         self.0.has_prefixes[core].store(has_prefixes, Ordering::SeqCst);
     }

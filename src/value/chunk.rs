@@ -1,4 +1,4 @@
-//! Chunks: how the content of a keyspace travels to a checkpoint, out of one, and to a follower.
+//! Chunks: the serialized form in which keys move to and from checkpoints, and to followers.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -7,26 +7,26 @@
 //!
 //! Numbers are little-endian. A record is one of
 //!
-//! | kind | fields behind the kind byte |
+//! | kind | fields after the kind byte |
 //! |---|---|
 //! | 1 entry | version u64, db u8, expires_at_ms u64, key bytes u32, image bytes u64, key, value image |
 //! | 2 tombstones | db u8, first slot u16, slots u16, version u64 of each slot |
 //! | 3 database | db u8, entries u64, cleared version u64 |
 //! | 4 catalog | image bytes u32, image (`catalog/change.rs`) |
 //! | 5 removed | db u8, key bytes u32, key |
-//! | 6 kept | databases u16, slot u16, slot behind the last u16 |
+//! | 6 inherited | database mask u16, first slot u16, exclusive end slot u16 |
 //!
-//! Kinds 5 and 6 never leave the node: a shard tells its checkpoint with them what changed since the
-//! one before. What is loaded, or sent to another node, is a whole image, and has none.
+//! Kinds 5 and 6 describe an incremental checkpoint and never leave the node. Loading and exporting produce a full
+//! image, which has neither.
 //!
-//! An entry's digest is taken over its fields from `db` on, so that they lie side by side. A
-//! database record counts the entries of one shard's part of a database: what a reader must find.
+//! An entry's digest covers the contiguous fields from `db` on. A database record holds one shard's entry count, which
+//! readers verify.
 
 use super::field::{ImageError, ImageReader};
 use super::{Digest, Value, ValueRef};
 use crate::limits::DATABASES;
 
-/// Layout that this build writes and reads. It also stands for the layout of value images.
+/// The format version of chunks and of the value images in them.
 pub const CHUNK_VERSION: u8 = 3;
 
 const ENTRY: u8 = 1;
@@ -36,7 +36,7 @@ const CATALOG: u8 = 4;
 const REMOVED: u8 = 5;
 const INHERITED: u8 = 6;
 
-/// Where an entry's digested fields begin: behind kind and version.
+/// The offset of an entry's digested fields, after kind and version.
 const DIGESTED_FROM: usize = 9;
 
 /// Where an entry's key begins in its record.
@@ -50,7 +50,7 @@ pub const REMOVED_KEY_AT: usize = 2 + 4;
 pub enum Record<'c> {
     Entry(EntryImage<'c>),
     Tombstones(TombstoneBlock<'c>),
-    /// What one shard holds of database `db`.
+    /// One shard's summary of database `db`.
     Database {
         db: u8,
         entries: u64,
@@ -58,13 +58,12 @@ pub enum Record<'c> {
     },
     /// The catalog. Opaque here.
     Catalog(&'c [u8]),
-    /// A key that the checkpoint before may have, and that is gone, unless the same checkpoint has
-    /// an entry of it.
+    /// A key deleted since the previous checkpoint. An entry for it in the same checkpoint takes precedence.
     Removed {
         db: u8,
         key: &'c [u8],
     },
-    /// What the checkpoint before has there still counts, where nothing says otherwise.
+    /// A range in which the previous checkpoint's entries still apply, unless replaced or removed.
     Inherited(InheritedRange),
 }
 
@@ -74,7 +73,7 @@ pub struct InheritedRange {
     /// Bit n stands for database n.
     pub databases: u16,
     pub slot_first: u16,
-    /// Behind the last one.
+    /// Exclusive.
     pub slot_end: u16,
 }
 
@@ -118,7 +117,7 @@ impl TombstoneBlock<'_> {
     }
 }
 
-/// Makes sure that `chunk` begins as a chunk does. Call before the first record.
+/// Writes the version byte if `chunk` is empty. Call before the first record.
 pub fn start_chunk(chunk: &mut Vec<u8>) {
     if chunk.is_empty() {
         chunk.push(CHUNK_VERSION);
@@ -144,13 +143,13 @@ pub fn put_entry(
     out.extend_from_slice(key);
     let image_at = out.len();
     value.write_image(out);
-    // Known only now.
+    // Backpatch the image length.
     let length = (out.len() - image_at) as u64;
     out[length_at..length_at + 8].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The share of an entry in a digest that replicas compare: of a large value the part that is looked
-/// at at this `round`. `bytes` is room to work in.
+/// An entry's contribution to a replica digest. `round` selects the sampled part of a large value. `bytes` is scratch
+/// space.
 pub fn sample_digest(
     bytes: &mut Vec<u8>,
     db: u8,
@@ -179,7 +178,7 @@ pub fn put_tombstones(out: &mut Vec<u8>, db: u8, slot_first: u16, versions: &[u6
     }
 }
 
-/// Appends what a shard holds of a database.
+/// Appends a shard's summary of a database.
 pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, cleared_version: u64) {
     out.push(DATABASE);
     out.push(db);
@@ -194,14 +193,14 @@ pub fn put_catalog(out: &mut Vec<u8>, image: &[u8]) {
     out.extend_from_slice(image);
 }
 
-/// Appends a key that is gone.
+/// Appends a removed key.
 pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
     out.extend_from_slice(&[REMOVED, db]);
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
     out.extend_from_slice(key);
 }
 
-/// Appends where the checkpoint before still counts.
+/// Appends a range inherited from the previous checkpoint.
 pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
     out.push(INHERITED);
     for number in [range.databases, range.slot_first, range.slot_end] {
@@ -214,7 +213,7 @@ pub struct ChunkReader<'c>(ImageReader<'c>);
 
 impl<'c> ChunkReader<'c> {
     /// # Errors
-    /// When the chunk is of another layout.
+    /// The chunk has another format version.
     pub fn new(chunk: &'c [u8]) -> Result<Self, ImageError> {
         let mut reader = ImageReader::new(chunk);
         match reader.byte()? {
@@ -231,7 +230,7 @@ impl<'c> ChunkReader<'c> {
     /// The next record and its bytes, `None` at the end.
     ///
     /// # Errors
-    /// When the bytes are no record. What follows cannot be read.
+    /// The record is malformed, which makes the rest of the chunk unreadable.
     pub fn next_record(&mut self) -> Result<Option<(Record<'c>, &'c [u8])>, ImageError> {
         let bytes = self.0.rest();
         if bytes.is_empty() {
@@ -246,7 +245,7 @@ impl<'c> ChunkReader<'c> {
 /// The record that `bytes` begin with, and its length.
 ///
 /// # Errors
-/// When they begin with none.
+/// The record is malformed or truncated.
 pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
     let mut reader = ImageReader::new(bytes);
     let record = match reader.byte()? {

@@ -15,30 +15,30 @@ use super::{Kind, Structure, Type, Value};
 
 /// The application's data in a value.
 pub trait CustomData: Any + Send {
-    /// Appends what its type reads back: equal states give equal bytes, on every replica.
+    /// Serializes the state. Equal states must give equal bytes on every replica.
     fn write(&self, out: &mut Vec<u8>);
 
-    /// Appends what replicas compare.
+    /// Appends the bytes that replica digests cover.
     fn write_digest(&self, out: &mut Vec<u8>);
 
-    /// Bytes that it takes, about, itself included.
+    /// The approximate size in bytes, including `self`.
     fn bytes(&self) -> usize;
 
     fn copy(&self) -> Box<dyn CustomData>;
 }
 
-/// Reads a state that a version of its type has written.
+/// Deserializes a state written by the given version of its type.
 ///
 /// # Errors
-/// The bytes are none.
+/// The bytes are invalid.
 pub type Read = fn(u32, &[u8]) -> Result<Box<dyn CustomData>, String>;
 
 /// A custom value type.
 #[derive(Debug)]
 pub struct CustomType {
-    /// What `TYPE` answers.
+    /// The name that `TYPE` returns.
     pub name: &'static str,
-    /// Rises when the bytes are others. Those of older versions are read.
+    /// The format version, raised when the encoding changes. Older versions must stay readable.
     pub version: u32,
     pub read: Read,
 }
@@ -69,7 +69,7 @@ impl CustomType {
             .copied()
     }
 
-    /// Makes a type known to this process. Answers whether there was none of its name.
+    /// Registers the type in this process. Returns false if its name is taken.
     pub fn register(&'static self) -> bool {
         let mut types = TYPES.write().unwrap_or_else(PoisonError::into_inner);
         let is_new = types.known.iter().all(|one| one.name != self.name);
@@ -80,8 +80,8 @@ impl CustomType {
     }
 }
 
-/// From now on, this process takes values of types that it does not know as they are: a program that moves data
-/// from one server to another need not know what it means.
+/// Makes this process accept values of unregistered types as opaque bytes, for tools that only move data between
+/// servers.
 pub fn allow_unknown_types() {
     TYPES
         .write()
@@ -89,7 +89,7 @@ pub fn allow_unknown_types() {
         .allows_unknown = true;
 }
 
-/// What is only carried: the version that wrote it, and its bytes.
+/// A value of an unregistered type: its format version and bytes.
 struct Opaque(u32, Vec<u8>);
 
 impl CustomData for Opaque {
@@ -114,9 +114,9 @@ impl CustomData for Opaque {
 pub struct Custom {
     custom_type: &'static CustomType,
     data: Box<dyn CustomData>,
-    /// As it was behind the last change: what is counted must not change by itself.
+    /// The size after the last change. Cached, so that memory accounting cannot drift.
     bytes: usize,
-    /// Of what replicas compare, until the next change.
+    /// The cached digest, cleared by each change.
     digest: Cell<Option<u128>>,
 }
 
@@ -130,10 +130,10 @@ impl Custom {
         }
     }
 
-    /// The value that a version of a type has written.
+    /// Deserializes a value of type `name` in format `version`.
     ///
     /// # Errors
-    /// This process does not know the type, or an older version of it; or the bytes are none.
+    /// The type is unregistered, `version` is newer than the registered one, or the bytes are invalid.
     pub fn read(name: &[u8], version: u32, bytes: &[u8]) -> Result<Custom, String> {
         let escaped = name.escape_ascii();
         let Some(custom_type) = CustomType::find(name) else {
@@ -147,7 +147,7 @@ impl Custom {
                     version: u32::MAX,
                     read,
                 };
-                // Once for each type: from here on it is known.
+                // Leaks once per type, which is registered from then on.
                 Box::leak(Box::new(custom_type)).register();
                 return Custom::read(name.as_bytes(), version, bytes);
             }
@@ -163,7 +163,7 @@ impl Custom {
                 custom_type.version
             ));
         }
-        // The bytes may be a client's, and what reads them the application's.
+        // Application code parses bytes that may come from a client, so catch panics.
         let read = catch_unwind(|| {
             Ok(Custom::new(
                 custom_type,
@@ -195,23 +195,23 @@ impl Custom {
         self.data.write(out);
     }
 
-    /// The state, where it is a `T`.
+    /// The state, if it is a `T`.
     pub fn get<T: CustomData>(&self) -> Option<&T> {
         let data: &dyn Any = &*self.data;
         data.downcast_ref()
     }
 
-    /// Changes the state, where it is a `T`.
+    /// Changes the state, if it is a `T`.
     pub fn change<T: CustomData, R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
         let data: &mut dyn Any = &mut *self.data;
         let changed = catch_unwind(AssertUnwindSafe(|| data.downcast_mut().map(change)));
-        // Also where it was changed halfway.
+        // Refresh the caches even if `change` panicked midway.
         self.digest.set(None);
         self.bytes = self.data.bytes();
         changed.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Appends what stands for the value where replicas compare. O(size of the value) behind a change.
+    /// Appends the type name and digest for replica comparison. O(size of the value) after a change.
     pub(super) fn write_sample(&self, out: &mut Vec<u8>) {
         let sum = self.digest.get().unwrap_or_else(|| {
             let mut bytes = Vec::new();
@@ -236,7 +236,7 @@ impl Custom {
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Custom, ImageError> {
         let (name, version) = (reader.field()?, reader.u32()?);
         let read = Custom::read(name, version, reader.field()?);
-        // Whoever reads an image and cannot ends the node: this text is its last.
+        // An unreadable image stops the node, so leaking the message is harmless.
         read.map_err(|reason| ImageError(reason.leak()))
     }
 }

@@ -1,4 +1,4 @@
-//! What two replicas compare to know that they hold the same: a sum over entries.
+//! The digest that replicas compare to detect divergence: a sum of entry hashes.
 //!
 //! Each entry counts with the XXH3-128 of its database, expiry, key and value image; the sum wraps.
 //! It therefore depends neither on the order of a table nor on how many shards the keys are spread
@@ -18,7 +18,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// The digest of one entry, from the bytes that stand for it.
+    /// The digest of one serialized entry.
     pub(super) fn of_entry(bytes: &[u8]) -> Self {
         Digest {
             sum: xxhash_rust::xxh3::xxh3_128(bytes),
@@ -31,7 +31,7 @@ impl Digest {
         Self::of_entry(image)
     }
 
-    /// The digest of the catalog, from its image: it counts for no entry.
+    /// The digest of a catalog image. Adds nothing to the entry count.
     pub fn of_catalog(image: &[u8]) -> Self {
         Digest {
             sum: xxhash_rust::xxh3::xxh3_128(image),

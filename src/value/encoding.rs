@@ -1,12 +1,10 @@
-//! Up to where Redis keeps a collection in a small form.
+//! The size limits of Redis' compact encodings.
 //!
-//! The forms that collections have here go by limits of their own. Which one Redis would have chosen is a
-//! name that the collection keeps: `OBJECT ENCODING` tells it, and scans of a small one give all of it at
-//! once, as there.
+//! The actual representations here have their own limits. Each collection also tracks the encoding that Redis would
+//! use. `OBJECT ENCODING` reports it, and a scan returns a compact collection in one call, as in Redis.
 
-/// Limits of small forms, by the settings that they come from. A collection beyond one has the large
-/// form, and only a list ever goes back. A stream consists of blocks whatever its size; their limits are
-/// here as well.
+/// The configured limits of compact encodings. A collection that exceeds one converts to the large encoding, and only
+/// lists convert back. Streams always consist of blocks, whose limits are here too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EncodingLimits {
     /// `hash-max-listpack-entries`
@@ -23,20 +21,20 @@ pub struct EncodingLimits {
     pub zset_members: usize,
     /// `zset-max-listpack-value`: bytes of a member.
     pub zset_bytes: usize,
-    /// `list-max-listpack-size`: elements, or where it is negative a step of bytes.
+    /// `list-max-listpack-size`: an element count or, if negative, a byte size class.
     pub list_size: i64,
-    /// `stream-node-max-entries`: of a block, 0 for as many as there may be.
+    /// `stream-node-max-entries`: entries per block; 0 for the maximum.
     pub stream_entries: usize,
-    /// `stream-node-max-bytes`: the same.
+    /// `stream-node-max-bytes`: bytes per block; 0 for the maximum.
     pub stream_bytes: usize,
-    /// `stream-idmp-duration` and `stream-idmp-maxsize`: of a new stream.
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`: the defaults for a new stream.
     pub stream_window: IdempotencyWindow,
-    /// `hll-sparse-max-bytes`: of a HyperLogLog, which is a string with two forms of its own.
+    /// `hll-sparse-max-bytes`: the size limit of a sparse HyperLogLog.
     pub hll_sparse_bytes: usize,
 }
 
 impl Default for EncodingLimits {
-    /// Redis 7.2's.
+    /// The defaults of Redis 7.2.
     fn default() -> Self {
         EncodingLimits {
             hash_fields: 512,
@@ -63,7 +61,7 @@ pub struct IdempotencyWindow {
 }
 
 impl IdempotencyWindow {
-    /// That of Redis, and of every stream that stores none.
+    /// Redis' default, used by every stream that stores no window.
     pub const DEFAULT: IdempotencyWindow = IdempotencyWindow {
         duration_s: 100,
         messages_max: 100,
@@ -74,14 +72,14 @@ impl IdempotencyWindow {
     }
 }
 
-/// Bytes of a list's small form for `list-max-listpack-size` -1 to -5 and below.
+/// The listpack size limits for `list-max-listpack-size` -1 to -5 and below.
 const LIST_BYTES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
 
-/// Bytes that a small list has at most where its elements are counted.
+/// The listpack size limit when the setting is an element count.
 const COUNTED_LIST_BYTES: usize = 8192;
 
 impl EncodingLimits {
-    /// For what has its name already, as it comes out of an image.
+    /// No limits, for loading an image that already specifies its encoding.
     pub(super) const NONE: EncodingLimits = EncodingLimits {
         hash_fields: usize::MAX,
         hash_bytes: usize::MAX,
@@ -97,7 +95,7 @@ impl EncodingLimits {
         hll_sparse_bytes: 0,
     };
 
-    /// Whether a list of so many elements, which take so many bytes, is too large for the small form.
+    /// Whether a list of this size exceeds the listpack limit.
     #[inline]
     pub(super) fn is_large_list(&self, elements: usize, bytes: usize) -> bool {
         match self.list_bytes() {
@@ -106,7 +104,7 @@ impl EncodingLimits {
         }
     }
 
-    /// Whether a list that was large has shrunk far enough for the small form.
+    /// Whether a quicklist has shrunk enough to become a listpack again.
     #[inline]
     pub(super) fn is_small_list(&self, elements: usize, bytes: usize) -> bool {
         match self.list_bytes() {

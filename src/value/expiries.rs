@@ -1,21 +1,20 @@
-//! When fields of a hash expire.
+//! Expiry times of hash fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::field::{ImageError, ImageReader, put_count, put_field};
 
-/// Bytes that a field takes here besides its name, estimated: its place in both orders, and the shared
-/// name's head.
+/// The estimated overhead per field: its entries in both trees, and the header of its shared name.
 const FIELD_BYTES: usize = 88;
 
-/// Fields with the Unix time in ms from which each is absent. Only what expires stands here.
+/// The expiry, in Unix ms, of each field that has one.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Expiries {
     times: BTreeMap<Arc<[u8]>, u64>,
     order: BTreeSet<(u64, Arc<[u8]>)>,
     name_bytes: usize,
-    /// For when the keyspace has noted to look at the hash; 0: not at all. No replica depends on it.
+    /// The time scheduled in the keyspace's expiry index, or 0 if none. Not replicated state.
     pub scheduled_ms: u64,
 }
 
@@ -33,7 +32,7 @@ impl Expiries {
         self.times.get(field).copied()
     }
 
-    /// The first time at which a field expires. O(log n).
+    /// The earliest expiry. O(log n).
     pub fn next_ms(&self) -> Option<u64> {
         self.order.first().map(|first| first.0)
     }
@@ -42,7 +41,7 @@ impl Expiries {
         self.order.last().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Gives a field a time, or takes it away. Answers the one before. O(log n).
+    /// Sets or removes a field's expiry, and returns the previous one. O(log n).
     pub fn set(&mut self, field: &[u8], at_ms: Option<u64>) -> Option<u64> {
         let before = self.times.remove_entry(field);
         let before_ms = before.as_ref().map(|before| before.1);
@@ -81,10 +80,10 @@ impl Expiries {
         }
     }
 
-    /// What is read of each field goes to `visit`.
+    /// Calls `visit` with each field and its expiry.
     ///
     /// # Errors
-    /// Its, and where there are too few bytes.
+    /// `visit` fails, or the image is truncated.
     pub fn read_image(
         reader: &mut ImageReader<'_>,
         mut visit: impl FnMut(&[u8], u64) -> Result<(), ImageError>,

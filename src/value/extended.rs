@@ -1,5 +1,5 @@
-//! Floats of 64 bits of mantissa, as x86's extended precision: what `INCRBYFLOAT` and
-//! `HINCRBYFLOAT` of Redis count in. In software, so that every replica counts alike.
+//! x87 extended-precision floats (64-bit mantissa), which Redis uses for `INCRBYFLOAT` and `HINCRBYFLOAT`. Implemented
+//! in software, so that every replica gets the same result.
 
 /// A finite number, `mantissa * 2^exponent`, or an infinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ const TEXT_BYTES_MAX: usize = 5 * 1024;
 const EXPONENT_MAX: i32 = 16320;
 const EXPONENT_MIN: i32 = -16508;
 
-/// Digits behind the point in the printed form.
+/// Decimal places in the printed form.
 const DECIMALS: usize = 17;
 
 impl Extended {
@@ -36,8 +36,8 @@ impl Extended {
         infinite: false,
     };
 
-    /// Reads `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`; `None` for anything else and
-    /// for what is too large or too small. Hexadecimal, which Redis takes, is refused.
+    /// Parses `[+-]digits[.digits][e[+-]digits]` or `[+-]inf[inity]`. `None` for anything else, including out-of-range
+    /// values and hexadecimal, which Redis accepts.
     pub fn parse(text: &[u8]) -> Option<Extended> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -82,7 +82,7 @@ impl Extended {
             });
         }
         let scale = scale - decimals.len() as i64;
-        // Ten to this power is above the number: beyond these the range is left for certain.
+        // Reject decimal magnitudes that are certainly out of range.
         if !(-4960..=4940).contains(&(significant + scale)) {
             return None;
         }
@@ -97,7 +97,7 @@ impl Extended {
             natural.shift_left(shift);
             let (mut quotient, exact) = natural.divide(&divisor);
             if !exact {
-                // One more bit stands for all that is below.
+                // Append a sticky bit for the remainder.
                 quotient.shift_left(1);
                 quotient.0[0] |= 1;
                 quotient.round(-(shift as i32) - 1)
@@ -132,7 +132,7 @@ impl Extended {
         difference.is_some_and(|one| one.negative && (one.infinite || one.mantissa != 0))
     }
 
-    /// The sum, rounded to even; infinite on overflow. `None` where it would be no number.
+    /// The sum, rounded to even; infinite on overflow. `None` for NaN.
     pub fn plus(self, other: Extended) -> Option<Extended> {
         if self.infinite || other.infinite {
             let sum = if self.infinite { self } else { other };
@@ -147,7 +147,7 @@ impl Extended {
         } else {
             (other, self)
         };
-        // 62 bits below the larger one's last; a bit lost below them is kept in the last of them.
+        // Use 62 guard bits, the lowest of which is sticky.
         let shift = (large.exponent - small.exponent) as u32;
         let high = (large.mantissa as u128) << 62;
         let whole = (small.mantissa as u128) << 62;
@@ -171,8 +171,7 @@ impl Extended {
         })
     }
 
-    /// As Redis prints it for people (`%.17Lf` without trailing zeros): `3000`, `10.6`. The number
-    /// is finite.
+    /// Formats a finite number as Redis does (`%.17Lf` without trailing zeros): `3000`, `10.6`.
     pub fn print(self) -> String {
         let text = if self.exponent >= 0 {
             let mut natural = Natural(vec![self.mantissa as u32, (self.mantissa >> 32) as u32]);
@@ -201,7 +200,7 @@ impl Extended {
     }
 }
 
-/// `[+-]digits`, held within what no longer matters.
+/// Parses an exponent, `[+-]digits`, clamped to a million.
 fn parse_scale(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -235,7 +234,7 @@ fn round(bits: u128, exponent: i32) -> (u64, i32) {
     }
 }
 
-/// A natural number of any size: 32 bits a place, the lowest first, no zero at the end.
+/// An unsigned big integer: 32-bit limbs, least significant first, without high zero limbs.
 #[derive(Debug, Default)]
 struct Natural(Vec<u32>);
 
@@ -266,7 +265,7 @@ impl Natural {
         self.0.splice(0..0, std::iter::repeat_n(0, limbs));
     }
 
-    /// The quotient, and whether nothing remains. Bit by bit: the quotient is of about 66 bits.
+    /// Returns the quotient and whether it is exact. Divides bit by bit, since the quotient has only about 66 bits.
     fn divide(mut self, divisor: &Natural) -> (Natural, bool) {
         let mut quotient = Natural::default();
         let steps = (self.bits() + 1).saturating_sub(divisor.bits());
@@ -290,7 +289,7 @@ impl Natural {
             .is_ge()
     }
 
-    /// Takes away `other`, which is not larger.
+    /// Subtracts `other`, which must not be larger.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = false;
         for (index, limb) in self.0.iter_mut().enumerate() {
@@ -318,7 +317,7 @@ impl Natural {
         }
     }
 
-    /// Rounds `self * 2^exponent` to 64 bits, half to even. Not zero.
+    /// Rounds `self * 2^exponent` to 64 bits, half to even. `self` must not be zero.
     fn round(&self, exponent: i32) -> (u64, i32) {
         let limbs = self.0.len();
         let top = &self.0[limbs.saturating_sub(4)..];
@@ -378,7 +377,7 @@ mod tests {
     #[test]
     fn results_round_to_a_64_bit_mantissa() {
         assert_eq!(sum("18446744073709551615", "0"), "18446744073709551615");
-        // Halfway between two numbers of 64 bits: to the even one.
+        // Ties round to even.
         assert_eq!(sum("18446744073709551615", "1.5"), "18446744073709551616");
         assert_eq!(sum("18446744073709551616", "1"), "18446744073709551616");
         assert_eq!(sum("18446744073709551616", "3"), "18446744073709551620");

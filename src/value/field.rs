@@ -1,6 +1,6 @@
-//! What images are made of: numbers, and fields with their lengths before them.
+//! The primitives of value images: integers and length-prefixed fields.
 
-/// Bytes that are no image of a value.
+/// A malformed image, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageError(pub &'static str);
 

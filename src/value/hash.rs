@@ -12,8 +12,8 @@ use super::packed::{
 };
 use super::{Kind, Value};
 
-/// A map from byte strings to byte strings. Its order is its history's: a new field comes last, and a
-/// removal puts the last field into the gap.
+/// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
+/// the gap.
 #[derive(Debug, Clone)]
 pub struct Hash(Thin<Large>);
 
@@ -21,21 +21,21 @@ pub struct Hash(Thin<Large>);
 struct Large {
     fields: Members<true>,
     is_hashtable: bool,
-    /// Where some fields expire. A hash with such ones is not packed.
+    /// Present if any field has an expiry. Such a hash is never packed.
     expiries: Option<Box<Expiries>>,
 }
 
-/// The flag of a block whose hash Redis would have turned into a `hashtable`; it never turns back.
+/// Flag: the reported encoding is `hashtable`. It is never cleared.
 const HASHTABLE: u8 = 1;
 
-/// The flag of an image behind whose fields stands when they expire.
+/// Image flag: expiries follow the fields.
 const EXPIRES: u8 = 2;
 
-/// The fields of a hash as they are at a certain time: what has expired is not there.
+/// A view of a hash at a given time, which hides expired fields.
 #[derive(Clone, Copy)]
 pub struct Fields<'h> {
     hash: &'h Hash,
-    /// The time, where anything has expired by then.
+    /// The time, or `None` if no field has expired by then.
     now_ms: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ impl<'h> Fields<'h> {
         at_ms.is_none_or(|at_ms| at_ms > now_ms)
     }
 
-    /// The value of a field. O(1), or O(log n) where something has expired.
+    /// The value of a field. O(1), or O(log n) if any field has expired.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<&'h [u8]> {
         self.hash.get(field).filter(|_| self.is_live(field))
@@ -61,7 +61,7 @@ impl<'h> Fields<'h> {
         fields.filter(move |(field, _)| self.is_live(field))
     }
 
-    /// How many there are. O(1 + those that have expired).
+    /// The number of live fields. O(1 + expired fields).
     pub fn len(self) -> usize {
         let expired = self
             .now_ms
@@ -83,7 +83,7 @@ impl<'h> Fields<'h> {
         (next, fields.filter(move |(field, _)| self.is_live(field)))
     }
 
-    /// The hash itself, where nothing has expired: there fields have indexes.
+    /// The underlying hash if no field has expired, which allows access by index.
     pub fn unfiltered(self) -> Option<&'h Hash> {
         self.now_ms.is_none().then_some(self.hash)
     }
@@ -120,7 +120,7 @@ impl Hash {
         }
     }
 
-    /// Sets a field. Answers whether it is new. O(1).
+    /// Sets a field. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
         let is_new = match self.0.view_mut() {
@@ -137,7 +137,7 @@ impl Hash {
         is_new
     }
 
-    /// Takes a field out. Answers whether it was there. O(1).
+    /// Removes a field. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.0.view_mut() {
@@ -166,7 +166,7 @@ impl Hash {
         }
     }
 
-    /// The fields as they are at this time. O(1).
+    /// A view of the fields that are live at `now_ms`. O(1).
     #[inline]
     pub fn fields_at(&self, now_ms: u64) -> Fields<'_> {
         let next_ms = self.next_expiry_ms();
@@ -176,18 +176,18 @@ impl Hash {
         }
     }
 
-    /// When the next field expires, in Unix ms; `None`: none does.
+    /// The earliest field expiry, in Unix ms.
     #[inline]
     pub fn next_expiry_ms(&self) -> Option<u64> {
         self.expiries()?.next_ms()
     }
 
-    /// When the last field that expires does, in Unix ms. O(log n).
+    /// The latest field expiry, in Unix ms. O(log n).
     pub fn last_expiry_ms(&self) -> Option<u64> {
         self.expiries()?.last_ms()
     }
 
-    /// When a field expires; `None`: never, or it is not there. O(log n).
+    /// A field's expiry. `None` if it has none or does not exist. O(log n).
     pub fn expiry_ms(&self, field: &[u8]) -> Option<u64> {
         self.expiries()?.get(field)
     }
@@ -198,8 +198,7 @@ impl Hash {
         expiries.flat_map(move |expiries| expiries.due(now_ms))
     }
 
-    /// Has a field expire at a time, or never. Nothing happens where it is not there. O(log n), and O(n) for
-    /// the first one of a small hash.
+    /// Sets or removes the expiry of a field, if it exists. O(log n), or O(n) for the first expiry of a packed hash.
     pub fn set_expiry(&mut self, field: &[u8], at_ms: Option<u64>) {
         if (at_ms.is_none() && self.expiries().is_none()) || self.get(field).is_none() {
             return;
@@ -220,7 +219,7 @@ impl Hash {
         }
     }
 
-    /// Takes a field out if it has expired by now: before it is set anew. O(1) where no field expires.
+    /// Removes a field if it has expired. Call before setting it again. O(1) if no field has an expiry.
     #[inline]
     pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) {
         let is_due = |at_ms: u64| at_ms <= now_ms;
@@ -229,8 +228,8 @@ impl Hash {
         }
     }
 
-    /// When the keyspace is to look at the hash, if that is not for when it has noted to. It does so from here
-    /// on: `only_if_earlier` is whether only an earlier time counts.
+    /// Returns the next field expiry for the keyspace to schedule, and remembers it. With `only_if_earlier`, returns
+    /// `None` if the scheduled time is already early enough.
     pub fn schedule_expiry(&mut self, only_if_earlier: bool) -> Option<u64> {
         let ViewMut::Large(large) = self.0.view_mut() else {
             return None;
@@ -244,7 +243,7 @@ impl Hash {
         })
     }
 
-    /// For when the keyspace has noted to look at the hash.
+    /// The time scheduled in the keyspace's expiry index.
     pub fn scheduled_ms(&self) -> Option<u64> {
         self.expiries().map(|expiries| expiries.scheduled_ms)
     }
@@ -272,7 +271,7 @@ impl Hash {
         }
     }
 
-    /// One step of a scan: the next cursor (0: through) and the fields visited.
+    /// One step of a scan: the next cursor (0 at the end) and the fields visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], &[u8])>) {
         let count = match self.is_hashtable() {
             true => count,
@@ -337,7 +336,7 @@ impl Hash {
         Ok(hash)
     }
 
-    /// The same in the large form.
+    /// Copies the fields into the large form.
     fn to_large(&self) -> Large {
         let mut large = Large {
             fields: Members::new(),
@@ -350,7 +349,7 @@ impl Hash {
         large
     }
 
-    /// Takes the large form, and sets a field. Answers whether it is new.
+    /// Converts to the large form and sets a field. Returns whether it is new.
     #[cold]
     fn enlarge(&mut self, field: &[u8], value: &[u8]) -> bool {
         let mut large = self.to_large();
@@ -359,7 +358,7 @@ impl Hash {
         is_new
     }
 
-    /// Gives the large form up where the fields that are left are short enough.
+    /// Converts back to the packed form if the remaining fields fit.
     #[cold]
     fn repack(&mut self) {
         let mut block = Block::new(self.is_hashtable() as u8 * HASHTABLE);
@@ -374,7 +373,7 @@ impl Hash {
 }
 
 impl Drop for Large {
-    /// A large one is freed on another thread.
+    /// Frees a hash with many fields on another thread.
     fn drop(&mut self) {
         if self.fields.len() > INLINE_FREE_ELEMENTS_MAX {
             let fields = std::mem::replace(&mut self.fields, Members::new());
@@ -443,7 +442,7 @@ mod tests {
         let mut restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
         assert_eq!(restored.expiry_ms(b"c"), Some(20));
         assert_eq!(live(&restored, 10), "acd");
-        // Another value leaves the time, and who is taken out and comes back has none.
+        // Overwriting keeps the expiry; removing and reinserting clears it.
         restored.insert(b"b", b"other", &limits);
         assert_eq!(restored.next_expiry_ms(), Some(10));
         assert!(restored.remove(b"b"));
@@ -460,7 +459,6 @@ mod tests {
         );
     }
 
-    /// The keyspace hears of a time once, and of the next one when it asks again.
     #[test]
     fn a_later_expiry_is_scheduled_only_on_request() {
         let mut hash = Hash::default();

@@ -1,29 +1,30 @@
-//! Values to bytes and back: what a checkpoint and a snapshot hold, and what a digest is taken
-//! over.
+//! Value images: the serialization used in checkpoints, snapshots and digests.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | kind: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 an application's, 7 stream with idempotent producers |
+//! | 1 | kind: 0 string, 1 list, 2 set, 3 hash, 4 sorted set, 5 stream, 6 custom, 7 stream with idempotent producers |
 //! | .. | content of the kind; every count and length is a 32-bit little-endian number |
 //!
-//! A string is a length-prefixed field. Lists, sets, hashes and sorted sets begin with a byte that says
-//! which representation Redis would have, and a count; then come fields: elements of a list in order,
-//! members of a set in order, field and value of a hash, member of a sorted set and its score (8 bytes,
-//! the bits of the double).
+//! A string is a length-prefixed field. Lists, sets, hashes and sorted sets start with a byte for the reported
+//! encoding, and a count. Fields follow in order: a list's elements, a set's members, a hash's fields and values, or a
+//! sorted set's members, each with its score (the 8 bytes of the double).
 //!
-//! An id of a stream is two numbers of 8 bytes. A stream is its last id, the highest deleted one, how many
-//! entries were added (8 bytes), and a count of blocks; each block is its first id, its last id, and its
-//! entries as one field, whose bytes `stream/block.rs` describes. Then comes a count of groups, each with its
-//! name as a field: last id, entries read (8 bytes, all ones where that is unknown), counts of consumers and of
-//! pending entries; of a consumer its name, when it was seen and when it was active (8 bytes, all ones for
-//! never); of a pending entry its id, when it was delivered (8 bytes), how often, and the place of its consumer.
+//! A stream id is two 8-byte integers. A stream consists of:
+//! - its last id, its highest deleted id, and the number of entries ever added (8 bytes);
+//! - a block count, then for each block its first id, its last id, and its entries as one field (see
+//!   `stream/block.rs`);
+//! - a group count, then for each group its name as a field, its last id, its entries read (8 bytes, all ones if
+//!   unknown), its consumer and pending counts, its consumers and its pending entries.
 //!
-//! From cluster version 2 on, the place `0x7FFF_FFFF` marks a released entry, which has its number in the order of
-//! release instead of a time; and where the top bit of a place is set, the delivery count follows in 8 bytes. Kind 7
-//! is a stream followed by its idempotency window (seconds, messages), the counts of added and of duplicate messages
-//! (8 bytes each), and a count of messages. Each is its producer (empty: as before), its iid, and its entry's id.
+//! A consumer is its name, seen time and active time (8 bytes each, all ones for never). A pending entry is its id,
+//! delivery time (8 bytes), delivery count and consumer index.
 //!
-//! An application's value is its type's name and its content, each a field, with the version of 4 bytes between.
+//! From cluster version 2 on, consumer index `0x7FFF_FFFF` marks a released entry, which stores its release sequence
+//! number instead of a time. If the index's top bit is set, an 8-byte delivery count follows. Kind 7 is a stream
+//! followed by its idempotency window (seconds, messages), the counts of added and duplicate messages (8 bytes each),
+//! and a message count. Each message is its producer (empty to repeat the previous one), its iid and its entry id.
+//!
+//! A custom value is its type name (a field), its format version (4 bytes) and its content (a field).
 //!
 //! A change of this layout bumps the version byte of the checkpoint.
 
@@ -75,7 +76,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// The string that an image is, where it is one: without a copy.
+/// Borrows the string in `image`. `None` for another type.
 #[inline]
 pub fn string_of_image(image: &[u8]) -> Option<StringRef<'_>> {
     let mut reader = ImageReader::new(image);
@@ -91,17 +92,17 @@ impl Value {
         self.view().write_image(out);
     }
 
-    /// The bytes of a string, if `image` is exactly that of one.
+    /// Borrows the bytes of a string image. `None` for another type or trailing bytes.
     #[inline]
     pub fn string_of_image(image: &[u8]) -> Option<&[u8]> {
         let mut reader = ImageReader::new(image.strip_prefix(&[STRING])?);
         reader.field().ok().filter(|_| reader.rest().is_empty())
     }
 
-    /// The value of an image, which may be followed by other bytes.
+    /// Reads one value, leaving any following bytes in `reader`.
     ///
     /// # Errors
-    /// When the bytes are no image.
+    /// The image is malformed.
     pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Value, ImageError> {
         match reader.byte()? {
             STRING => Ok(Value::String(Text::value(reader.field()?))),

@@ -12,29 +12,29 @@ use super::packed::elements::{self, ElementBuffer, End, element_bytes};
 use super::packed::{Block, Either, RUN_BYTES, Run, Thin, View, ViewMut};
 use super::{Kind, Text, Value};
 
-/// Most bytes of a list that is packed into one block, and of what is in front of them.
+/// The size limit of a packed list, so that its block with the header takes at most 2 KB.
 const PACKED_BYTES_MAX: usize = 2048 - Block::HEAD;
 
 /// A sequence of byte strings. O(1) at both ends, O(n / elements of a run) to reach an index.
 #[derive(Debug, Clone)]
 pub struct List(Thin<Large>);
 
-/// What does not fit one block. No run is empty.
+/// A list too large for one block. No run is empty.
 #[derive(Debug, Clone)]
 struct Large {
     runs: VecDeque<Run>,
     len: usize,
-    /// Bytes of all elements as they are packed.
+    /// The encoded size of all elements.
     packed_bytes: usize,
-    /// Bytes that the allocator gave for the runs.
+    /// The bytes allocated for the runs.
     run_bytes: usize,
     quicklist: bool,
 }
 
-/// The flag of a block whose list Redis would have turned into a `quicklist`, see [`List::update_encoding`].
+/// Flag: the reported encoding is `quicklist`. See [`List::update_encoding`].
 const QUICKLIST: u8 = 1;
 
-/// Whether a block has room for a string of `len` bytes more.
+/// Whether another element of `len` bytes fits in the block.
 #[inline]
 fn fits(block: &Block, len: usize) -> bool {
     block.bytes().len() + element_bytes(len) <= PACKED_BYTES_MAX
@@ -112,7 +112,7 @@ impl List {
         }
     }
 
-    /// Replaces the element at `index`. Answers whether there is one.
+    /// Replaces the element at `index`. Returns whether it exists.
     pub fn set(&mut self, index: usize, bytes: &[u8]) -> bool {
         if index >= self.len() {
             return false;
@@ -140,8 +140,7 @@ impl List {
         }
     }
 
-    /// Takes out up to `limit` elements equal to `bytes`, from the back when `backward`. Answers
-    /// how many. O(n).
+    /// Removes up to `limit` elements equal to `bytes`, from the back if `backward`. Returns their number. O(n).
     pub fn remove_equal(&mut self, bytes: &[u8], limit: usize, backward: bool) -> usize {
         let from = if backward { End::Back } else { End::Front };
         match self.0.view_mut() {
@@ -193,8 +192,7 @@ impl List {
         elements.take(end.saturating_sub(start))
     }
 
-    /// Takes note of the form that Redis would give the list. To be called behind every command that
-    /// changed it. O(1).
+    /// Updates the reported encoding. Call after every command that changes the list. O(1).
     #[inline]
     pub fn update_encoding(&mut self, limits: &EncodingLimits) {
         let (len, bytes) = match self.0.view() {
@@ -251,7 +249,7 @@ impl List {
         Ok(list)
     }
 
-    /// The large form, which a packed list takes now.
+    /// Returns the large form, converting a packed list first.
     #[inline]
     fn enlarge(&mut self) -> &mut Large {
         if let View::Packed(block) = self.0.view() {
@@ -269,8 +267,7 @@ impl List {
         }
     }
 
-    /// Gives the large form up where one run is left, and no more than half full: lists that go to and fro
-    /// do not change their form each time.
+    /// Converts back to the packed form once at most one half-full run is left. The margin avoids repeated conversions.
     #[inline]
     fn repack(&mut self) {
         let View::Large(large) = self.0.view() else {
@@ -297,7 +294,7 @@ impl Large {
         }
     }
 
-    /// Lets `change` work on a run, and accounts for what it did.
+    /// Applies `change` to a run and updates the totals.
     #[inline]
     fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut Run) -> R) -> R {
         let run = &mut self.runs[at];
@@ -318,7 +315,7 @@ impl Large {
         self.runs.insert(at, run);
     }
 
-    /// Accounts for a run that has gone.
+    /// Subtracts a removed run from the totals.
     #[inline]
     fn subtract_run(&mut self, run: &Run) {
         self.len -= run.count();
@@ -356,7 +353,7 @@ impl Large {
         text
     }
 
-    /// Replaces the element at `index`, which is there.
+    /// Replaces the existing element at `index`.
     fn set(&mut self, index: usize, bytes: &[u8]) {
         let Some((at, offset)) = self.locate(index) else {
             return;
@@ -372,7 +369,7 @@ impl Large {
         }
     }
 
-    /// Puts an element before the one at `index`, or last. A full run is halved before.
+    /// Inserts an element before `index`, or at the end. Splits a full run first.
     fn insert(&mut self, index: usize, bytes: &[u8]) {
         let needed = element_bytes(bytes.len());
         let Some((mut at, mut offset)) = self.locate(index) else {
@@ -381,7 +378,7 @@ impl Large {
         while self.runs[at].free_bytes() < needed {
             let count = self.runs[at].count();
             if offset == 0 || offset == count {
-                // Between two runs: last in the one before, or in one of its own.
+                // At a run boundary: append to the previous run, or create a new one.
                 at += usize::from(offset > 0);
                 offset = 0;
                 if at > 0 && self.runs[at - 1].free_bytes() >= needed {
@@ -438,7 +435,7 @@ impl Large {
         }
     }
 
-    /// Chunk and place in it of the element at `index`, walking from the nearer end.
+    /// Finds the run and the offset within it of element `index`, walking from the nearer end.
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -483,7 +480,7 @@ impl Large {
 }
 
 impl Drop for Large {
-    /// A large one is freed on another thread.
+    /// Frees a list with many runs on another thread.
     fn drop(&mut self) {
         if self.runs.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.runs));

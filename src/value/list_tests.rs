@@ -1,6 +1,6 @@
 use super::*;
 
-/// A list and the plain vector that it must equal.
+/// Checks a list against its model, and its internal totals.
 fn check(list: &List, model: &[Vec<u8>]) {
     assert_eq!(list.len(), model.len());
     assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
@@ -98,7 +98,7 @@ fn encoding_changes_at_the_size_limits() {
         list_size,
         ..EncodingLimits::default()
     };
-    // Elements up to which it is small, and down to which it has to shrink again.
+    // The longest listpack, and the length at which a quicklist converts back.
     for (list_size, small, again) in [(-1, 97, 48), (-2, 195, 97), (-9, 1560, 780), (7, 7, 3)] {
         let limits = limits(list_size);
         let mut list = List::default();

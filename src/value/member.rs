@@ -1,10 +1,10 @@
-//! A member of a set as one sees it from outside.
+//! A borrowed member of a set.
 
 use std::borrow::Cow;
 
 use crate::resp::Reply;
 
-/// A member as it is kept: a number has no bytes that one could borrow.
+/// A member in its stored form. An integer has no bytes to borrow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Member<'s> {
     Bytes(&'s [u8]),
@@ -22,7 +22,7 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// The bytes, those of a number in `digits`.
+    /// The member's bytes. An integer is formatted into `digits`.
     #[inline]
     pub fn bytes<'b>(self, digits: &'b mut itoa::Buffer) -> &'b [u8]
     where
@@ -34,7 +34,7 @@ impl<'s> Member<'s> {
         }
     }
 
-    /// The bytes, made for a number.
+    /// The member's bytes. Allocates for an integer.
     #[inline]
     pub fn to_bytes(self) -> Cow<'s, [u8]> {
         match self {

@@ -1,4 +1,4 @@
-//! The data structures behind keys, with their small forms. Synchronous, no clock, no randomness.
+//! The value types and their compact encodings. Synchronous, with no clock and no randomness.
 //!
 //! Invariants
 //! - Equal histories give equal structures, iteration order included: what a replica does may
@@ -7,13 +7,13 @@
 //! - Every structure round-trips through [`Value::write_image`] and [`Value::read_image`], order
 //!   included.
 //!
-//! - A collection grows and shrinks in steps that take less than a millisecond, however large it is, and
-//!   gives memory back as it shrinks. It knows what it has of the allocator.
+//! - A collection grows and shrinks in steps of under a millisecond, however large it is. It releases memory as it
+//!   shrinks, and tracks its allocated size.
 //!
-//! Small collections are packed into one allocation (`packed`), of large ones each member is one
-//! (`members`), which all that leads there shares.
+//! A small collection is packed into one allocation (`packed`). A large one has an allocation per member (`members`),
+//! which all its indexes share.
 //!
-//! Not done here: what commands make of them (`command/`), and expiry (`keyspace/`).
+//! Commands are in `command/`, and key expiry is in `keyspace/`.
 
 pub mod chunk;
 pub mod custom;
@@ -63,12 +63,12 @@ pub enum Value {
     Hash(Hash),
     SortedSet(SortedSet),
     Stream(Box<Stream>),
-    /// Of an application.
+    /// A type defined by the embedding application.
     Custom(Box<Custom>),
 }
 
 impl Value {
-    /// The value for looking at.
+    /// Borrows the value for reading.
     #[inline]
     pub fn view(&self) -> ValueRef<'_> {
         match self {
@@ -87,13 +87,12 @@ impl Value {
         self.view().type_name()
     }
 
-    /// Whether a collection has no element left, so that its key must go. A stream's stays.
+    /// Whether the value is an empty collection, whose key must be deleted. False for streams.
     pub fn is_empty_collection(&self) -> bool {
         self.view().is_empty_collection()
     }
 
-    /// Bytes that the value takes beyond its place in the table: of collections what the allocator gave for
-    /// them, else estimated. O(1).
+    /// The heap bytes outside the entry: the allocated size for collections, otherwise an estimate. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::String(text) => text.heap_bytes(),
@@ -111,16 +110,16 @@ impl Value {
 pub trait Kind: Sized {
     fn into_value(self) -> Value;
 
-    /// Bytes that it takes beyond its place in the table, estimated. O(1).
+    /// The estimated heap bytes outside the entry. O(1).
     fn heap_bytes(&self) -> usize;
 
-    /// Whether a part of it has an expiry of its own. O(log n).
+    /// Whether any field has its own expiry. O(log n).
     #[inline]
     fn has_volatile_fields(&self) -> bool {
         false
     }
 
-    /// Moves to another place in memory where its own `is_sparse`. What is large stays.
+    /// Reallocates the value if its address `is_sparse`. Large values are not moved.
     fn defrag(&mut self, _is_sparse: &dyn Fn(*const u8) -> bool) {}
 }
 

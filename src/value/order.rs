@@ -1,16 +1,15 @@
-//! Scored members in order: a B+ tree that counts what lies below each node.
+//! The score order of a sorted set: a B+ tree with subtree counts.
 
 use crate::rt::memory::good_size;
 
 use super::Text;
 use super::members::Shared;
 
-/// Most items of a leaf and children of an inner node. A node below a quarter of that is joined
-/// with a neighbour.
+/// The maximum items of a leaf or children of an inner node. A node below a quarter of that is merged with a neighbour.
 const NODE_MAX: usize = 64;
 const NODE_MIN: usize = NODE_MAX / 4;
 
-/// Places by which a node grows.
+/// The step by which a node's capacity grows.
 const CAPACITY_STEP: usize = 16;
 
 /// A member with its score. The order is by score, then by the member's bytes.
@@ -20,7 +19,7 @@ pub(super) struct Item {
     pub(super) member: Shared<true>,
 }
 
-/// What parts two neighbours of a node. Its member may have gone since: it has bytes of its own.
+/// A separator key between two children. It owns its bytes, since the member may be removed.
 #[derive(Debug)]
 struct Separator {
     score: f64,
@@ -40,7 +39,7 @@ impl Separator {
         self.member.bytes().unwrap_or_default()
     }
 
-    /// Whether (score, member) comes before.
+    /// Whether (score, member) sorts before this separator.
     #[inline]
     fn is_above(&self, score: f64, member: &[u8]) -> bool {
         score < self.score || (score == self.score && member < self.member())
@@ -64,7 +63,7 @@ fn lower_bound(items: &[Item], score: f64, member: &[u8]) -> usize {
 
 /// How many of the items, which all have one score, come before `member`.
 ///
-/// Each name is a cache miss: several are asked for at once, and few times.
+/// Each name costs a cache miss, so this 8-ary search prefetches each round's probes together.
 fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
     const PROBES: usize = 8;
     let (mut start, mut end) = (0, items.len());
@@ -90,7 +89,7 @@ fn lower_bound_by_name(items: &[Item], member: &[u8]) -> usize {
 pub(super) struct Order {
     root: Node,
     len: usize,
-    /// Bytes that the allocator gave for the nodes: the sum of [`Node::shallow_bytes`].
+    /// The bytes allocated for the nodes: the sum of [`Node::shallow_bytes`].
     heap_bytes: usize,
 }
 
@@ -100,7 +99,7 @@ enum Node {
     Inner(Inner),
 }
 
-/// `fences[i]` is not above any item of `children[i + 1]` and above every item of `children[i]`.
+/// `separators[i]` is greater than every item of `children[i]`, and at most every item of `children[i + 1]`.
 #[derive(Debug)]
 struct Inner {
     separators: Vec<Separator>,
@@ -109,7 +108,7 @@ struct Inner {
 
 #[derive(Debug)]
 struct Child {
-    /// Items below.
+    /// The number of items in the subtree.
     count: usize,
     node: Box<Node>,
 }
@@ -147,7 +146,7 @@ impl Order {
         }
     }
 
-    /// Puts an item in; it is not there yet.
+    /// Inserts an item, which must be absent.
     pub(super) fn insert(&mut self, item: Item) {
         self.len += 1;
         if let Some((separator, right)) = self.root.insert(item, &mut self.heap_bytes) {
@@ -160,7 +159,7 @@ impl Order {
         }
     }
 
-    /// Takes the item of this score and member out. Answers whether it was there.
+    /// Removes an item. Returns whether it existed.
     pub(super) fn remove(&mut self, score: f64, member: &[u8]) -> bool {
         let removed = self.root.remove(score, member, &mut self.heap_bytes);
         if removed {
@@ -170,7 +169,7 @@ impl Order {
         removed
     }
 
-    /// Makes the only child of a root the root.
+    /// Replaces a root that has a single child with that child.
     fn collapse_root(&mut self) {
         if let Node::Inner(inner) = &mut self.root
             && inner.children.len() == 1
@@ -182,8 +181,7 @@ impl Order {
         }
     }
 
-    /// How many items from the first on satisfy `before`, which holds for none behind one for
-    /// which it does not.
+    /// The number of leading items that satisfy `before`, which must be true only for a prefix.
     #[inline]
     pub(super) fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
         self.search(
@@ -231,14 +229,14 @@ impl Order {
         if start < end {
             self.root.slices(start, end, &mut slices);
         }
-        // Their names are elsewhere: the memory of a leaf's comes while the first are read.
+        // Names are out of line, so prefetch all of a leaf's names before reading the first.
         slices.into_iter().flat_map(|slice: &[Item]| {
             slice.iter().for_each(|item| item.member.prefetch());
             slice
         })
     }
 
-    /// Bytes that the allocator gave for the nodes. O(1).
+    /// The bytes allocated for the nodes. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         self.heap_bytes
     }
@@ -269,7 +267,7 @@ impl Node {
         }
     }
 
-    /// Bytes that the allocator gave for what the node has itself, its children's boxes with it.
+    /// The bytes allocated by this node alone, including its children's boxes.
     fn shallow_bytes(&self) -> usize {
         match self {
             Node::Leaf(items) => vec_bytes(items),
@@ -277,8 +275,7 @@ impl Node {
         }
     }
 
-    /// Puts an item in, and counts the bytes. Answers the right half and its fence when the node had to be
-    /// split.
+    /// Inserts an item and updates `bytes`. If the node splits, returns the separator and the right half.
     fn insert(&mut self, item: Item, bytes: &mut usize) -> Option<(Separator, Node)> {
         match self {
             Node::Leaf(items) => {
@@ -303,7 +300,7 @@ impl Node {
         }
     }
 
-    /// Cuts the right half off.
+    /// Splits off the right half.
     fn split(&mut self) -> (Separator, Node) {
         match self {
             Node::Leaf(items) => {
@@ -326,7 +323,7 @@ impl Node {
         }
     }
 
-    /// Takes the item of this score and member out, and counts the bytes. Answers whether it was there.
+    /// Removes an item and updates `bytes`. Returns whether it existed.
     fn remove(&mut self, score: f64, member: &[u8], bytes: &mut usize) -> bool {
         match self {
             Node::Leaf(items) => {
@@ -370,7 +367,7 @@ impl Node {
     }
 }
 
-/// Puts an item into a leaf. Answers the right part and its fence when the leaf had to be split.
+/// Inserts an item into a leaf. If the leaf splits, returns the separator and the right part.
 #[inline]
 fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
     let at = lower_bound(items, item.score, item.member.name());
@@ -378,7 +375,7 @@ fn insert_into(items: &mut Vec<Item>, item: Item) -> Option<(Separator, Node)> {
         put(items, at, item);
         return None;
     }
-    // Behind an item that comes last there will be more, as a rule: the left part stays fuller.
+    // An append usually precedes more appends, so leave the left part fuller.
     let half = match at {
         NODE_MAX => NODE_MAX - NODE_MIN,
         _ => NODE_MAX / 2,
@@ -403,14 +400,14 @@ impl Inner {
         boxes + members + vec_bytes(&self.separators) + vec_bytes(&self.children)
     }
 
-    /// The child that has or would have (score, member). An equal fence leads right.
+    /// The index of the child that covers (score, member). A key equal to a separator belongs to its right.
     #[inline]
     fn child_of(&self, score: f64, member: &[u8]) -> usize {
         self.separators
             .partition_point(|separator| !separator.is_above(score, member))
     }
 
-    /// Takes in what was cut off the child at `at`.
+    /// Inserts the node that was split off child `at`.
     fn adopt(&mut self, at: usize, separator: Separator, right: Node) {
         let right = Child::new(right);
         self.children[at].count -= right.count;
@@ -418,8 +415,7 @@ impl Inner {
         put(&mut self.children, at + 1, right);
     }
 
-    /// Joins the narrow child at `at` with a neighbour, and splits the two again where they are
-    /// too much for one node. Counts the bytes.
+    /// Merges the underfull child `at` with a neighbour, and splits the result if it is too large. Updates `bytes`.
     fn rebalance(&mut self, at: usize, bytes: &mut usize) {
         let left = if at + 1 < self.children.len() {
             at

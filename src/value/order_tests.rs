@@ -1,7 +1,7 @@
 use super::super::members::Record;
 use super::*;
 
-/// What the tree shares the names of.
+/// Owns a name that the tree points to.
 struct Member {
     score: f64,
     record: Record<true>,
@@ -27,7 +27,7 @@ impl Member {
     }
 }
 
-/// Checks counts, widths and fences; answers the depth and the bytes.
+/// Checks counts, widths and separators. Returns the depth and the allocated bytes.
 fn check(node: &Node, root: bool) -> (usize, usize) {
     assert!(node.width() <= NODE_MAX && (root || node.width() >= NODE_MIN));
     match node {
@@ -116,7 +116,7 @@ fn tree_matches_a_sorted_vector_model() {
     assert_eq!(order.range(0, 9).count(), 0);
 }
 
-/// Scores that only grow, as of events in their order, fill the leaves.
+/// Timestamps are a common case of ascending scores.
 #[test]
 fn ascending_scores_fill_the_leaves() {
     let members: Vec<_> = (0..20_000)

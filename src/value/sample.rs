@@ -1,21 +1,21 @@
-//! What a running comparison of replicas looks at of a value: all of it, or a part of a large one.
+//! Samples values for the continuous replica comparison: small values in full, large ones in parts.
 //!
-//! A value of ten million members takes a second to write down. The part that is looked at changes
-//! from time to time, the same on every replica, so that all of it comes to its turn.
+//! Serializing ten million members takes a second. Each round therefore samples another part, the same on every
+//! replica, until the entire value is covered.
 
 use crate::limits::{SAMPLE_BYTES, SAMPLE_ELEMENTS};
 
 use super::Value;
 use super::field::{put_count, put_field};
 
-/// What counts as an element of a string.
+/// The bytes of a string that count as one element.
 const ELEMENT_BYTES: usize = SAMPLE_BYTES / SAMPLE_ELEMENTS;
 
-/// How many elements a stream's block counts as: one of 4 kB has as many bytes as so many pieces.
+/// The number of elements that a stream block counts as, assuming 4 kB.
 const BLOCK_ELEMENTS: usize = 4096 / ELEMENT_BYTES;
 
 impl Value {
-    /// Appends what stands for the value at this `round`, any number. O(the part).
+    /// Appends the value's sample for `round`, which may be any number. O(size of the sample).
     pub fn write_sample(&self, round: u64, out: &mut Vec<u8>) {
         let len = match self {
             Value::String(text) => text.len().div_ceil(ELEMENT_BYTES),
@@ -67,7 +67,7 @@ impl Value {
                 }
             }
             Value::Stream(stream) => {
-                // Groups come behind the blocks.
+                // Groups come after the blocks.
                 let blocks = stream.blocks() * BLOCK_ELEMENTS;
                 let [start, end] = [part.start, part.end].map(|at| at.min(blocks) / BLOCK_ELEMENTS);
                 stream.write_part(start..end, out);
@@ -86,7 +86,7 @@ mod tests {
 
     const LEN: usize = 10 * SAMPLE_ELEMENTS + 7;
 
-    /// Large values of every type, alike but for the element `odd`.
+    /// Large values of every type, identical except for the element `odd`.
     fn values(odd: usize) -> [Value; 6] {
         let (mut list, mut set) = (List::default(), Set::default());
         let (mut hash, mut sorted) = (Hash::default(), SortedSet::default());
@@ -120,7 +120,7 @@ mod tests {
         ]
     }
 
-    /// Wherever two replicas differ, some turn shows it, and no turn takes long.
+    /// Also checks that the sample size is bounded.
     #[test]
     fn any_difference_is_detected_in_some_round() {
         let sample = |value: &Value, round| {

@@ -13,10 +13,10 @@ use super::packed::{
 };
 use super::{Kind, Member, Text, Value};
 
-/// A set of byte strings. Its order is its history's: a new member comes last, and a removal puts the last
-/// member into the gap.
+/// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
+/// the gap.
 ///
-/// Packed it consists of integers (`packed/integers`) as long as all members are some, else of names
+/// A packed set holds integers (`packed/integers`) while all members are integers, and otherwise strings
 /// (`packed/records`).
 #[derive(Debug, Clone)]
 pub struct Set(Thin<Large>);
@@ -27,7 +27,7 @@ struct Large {
     encoding: SetEncoding,
 }
 
-/// The name that Redis would have for the representation. It only ever goes down this list.
+/// The encoding that Redis would use. It only ever changes to a later variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SetEncoding {
     Intset,
@@ -46,8 +46,7 @@ impl SetEncoding {
     }
 }
 
-/// The bits of a block's flags that say its [`SetEncoding`]. Those above are the width of its integers, or 0
-/// where it holds names.
+/// The bits of a block's flags that hold its [`SetEncoding`]. The upper bits hold the integer width, or 0 for strings.
 const ENCODING_MASK: u8 = 3;
 const WIDTH_SHIFT: u32 = 4;
 
@@ -81,7 +80,7 @@ impl Set {
         Set(Thin::packed(block))
     }
 
-    /// An empty set for `count` members, of which this is the first: Redis chooses by that.
+    /// An empty set whose encoding is chosen, as in Redis, from the expected `count` and the `first` member.
     pub fn with_size_hint(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
         Set::new(match count {
             _ if count <= limits.set_numbers && parse_int(first).is_some() => SetEncoding::Intset,
@@ -115,7 +114,7 @@ impl Set {
         }
     }
 
-    /// Whether it has a member of another set. O(1).
+    /// Like `contains`, for a member borrowed from another set. O(1).
     #[inline]
     pub fn contains_member(&self, member: Member<'_>) -> bool {
         if let (Member::Int(number), View::Packed(block)) = (member, self.0.view())
@@ -126,7 +125,7 @@ impl Set {
         self.contains(member.bytes(&mut itoa::Buffer::new()))
     }
 
-    /// Adds a member. Answers whether it is new. O(1).
+    /// Adds a member. Returns whether it is new. O(1).
     #[inline]
     pub fn insert(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
         let is_new = match self.0.view_mut() {
@@ -140,7 +139,7 @@ impl Set {
         is_new
     }
 
-    /// Takes a member out. Answers whether it was there. O(1).
+    /// Removes a member. Returns whether it existed. O(1).
     #[inline]
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self.0.view_mut() {
@@ -209,7 +208,7 @@ impl Set {
         }
     }
 
-    /// One step of a scan: the next cursor (0: through) and the members visited.
+    /// One step of a scan: the next cursor (0 at the end) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Member<'_>>) {
         let count = match self.reported_encoding() {
             SetEncoding::Hashtable => count,
@@ -284,7 +283,7 @@ impl Set {
         }
     }
 
-    /// Takes the large form, and adds a member. Answers whether it is new.
+    /// Converts to the large form and adds a member. Returns whether it is new.
     #[cold]
     fn enlarge(&mut self, member: &[u8]) -> bool {
         let encoding = self.reported_encoding();
@@ -297,7 +296,7 @@ impl Set {
         is_new
     }
 
-    /// Gives the large form up where few members are left and short enough.
+    /// Converts back to the packed form if the remaining members fit.
     #[inline]
     fn repack(&mut self) {
         if may_repack(self.len()) {
@@ -333,7 +332,7 @@ fn members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
     }
 }
 
-/// Adds a member to a packed set, which may turn from integers to names. Answers whether it is new.
+/// Adds a member to a packed set, converting integers to strings if necessary. Returns whether it is new.
 #[inline]
 fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, Full> {
     if let Some(width) = width(block) {
@@ -369,7 +368,7 @@ fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), Full> {
 }
 
 impl Drop for Large {
-    /// A large one is freed on another thread.
+    /// Frees a set with many members on another thread.
     fn drop(&mut self) {
         if self.members.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::replace(&mut self.members, Members::new()));

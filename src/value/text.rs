@@ -1,4 +1,4 @@
-//! A byte string in 24 bytes: a number, up to 22 bytes in place, or on the heap.
+//! A byte string in 24 bytes: an integer, up to 22 inline bytes, or a heap pointer.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -24,21 +24,21 @@ enum Form {
         bytes: [u8; INLINE_MAX],
     },
     Boxed(Box<[u8]>),
-    /// A long one, which replies refer to while they are sent.
+    /// A long string, shared with replies in flight.
     Shared(Box<Bytes>),
-    /// A string that was changed in place and may be again: capacity to spare.
+    /// A string that was changed in place, with spare capacity for further changes.
     #[allow(clippy::box_collection)]
     Growing(Box<Vec<u8>>),
 }
 
 impl Text {
-    /// A value: numbers in their canonical form are kept as such (Redis' `int` encoding).
+    /// A string value. Canonical integers are stored as integers (Redis' `int` encoding).
     #[inline]
     pub fn value(bytes: &[u8]) -> Text {
         StringRef::of(bytes).to_text()
     }
 
-    /// A byte string that is always kept as bytes, so that [`Text::as_bytes`] borrows.
+    /// A byte string that is always stored as bytes, so that [`Text::as_bytes`] borrows.
     #[inline]
     pub fn key(bytes: &[u8]) -> Text {
         if bytes.len() <= INLINE_MAX {
@@ -60,8 +60,7 @@ impl Text {
         Text(Form::Int(number))
     }
 
-    /// Replaces the content, reusing the allocation where the length is the same. Answers how many
-    /// bytes more it takes on the heap.
+    /// Replaces the content, reusing the allocation if the length is unchanged. Returns the change in heap bytes.
     #[inline]
     pub fn assign(&mut self, bytes: &[u8]) -> isize {
         if let Form::Boxed(old) = &mut self.0
@@ -83,7 +82,7 @@ impl Text {
         self.heap_bytes() as isize - before as isize
     }
 
-    /// The bytes when they are kept as such; `None` for a number.
+    /// The stored bytes, or `None` for an integer.
     #[inline]
     pub fn bytes(&self) -> Option<&[u8]> {
         match &self.0 {
@@ -104,7 +103,7 @@ impl Text {
         }
     }
 
-    /// The content for looking at.
+    /// Borrows the content.
     #[inline]
     pub fn view(&self) -> StringRef<'_> {
         match &self.0 {
@@ -116,7 +115,7 @@ impl Text {
         }
     }
 
-    /// The bytes, made for a number. O(1), or O(digits).
+    /// The bytes. Allocates for an integer.
     #[inline]
     pub fn as_bytes(&self) -> Cow<'_, [u8]> {
         self.view().as_bytes()
@@ -142,7 +141,7 @@ impl Text {
         }
     }
 
-    /// The bytes where they are on the heap and not in place.
+    /// The bytes of a boxed or shared string.
     #[inline]
     pub fn heap(&self) -> Option<&[u8]> {
         match &self.0 {

@@ -1,4 +1,4 @@
-//! Values as readers see them, wherever and in whatever form they lie.
+//! Borrowed views of values, independent of how they are stored.
 
 use std::borrow::Cow;
 
@@ -9,10 +9,10 @@ use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, Text, Value};
 /// Longest byte string that Redis calls `embstr`.
 const EMBEDDED_MAX: usize = 44;
 
-/// A string: bytes, or a number in their place.
+/// A borrowed string: bytes or an integer.
 #[derive(Debug, Clone, Copy)]
 pub enum StringRef<'v> {
-    /// Stands for its canonical form (Redis' `int` encoding).
+    /// An integer in canonical decimal form (Redis' `int` encoding).
     Int(i64),
     Bytes(&'v [u8]),
     /// Bytes that were changed in place.
@@ -20,10 +20,10 @@ pub enum StringRef<'v> {
 }
 
 impl<'v> StringRef<'v> {
-    /// A value: numbers in their canonical form are kept as such.
+    /// Wraps `bytes`, parsing them if they are a canonical integer.
     #[inline]
     pub fn of(bytes: &'v [u8]) -> Self {
-        // Only what begins like a number is worth a parse.
+        // Skip the parse unless the first byte could start an integer.
         if bytes.len() <= 20
             && matches!(bytes.first(), Some(b'0'..=b'9' | b'-'))
             && let Some(number) = parse_int(bytes)
@@ -33,7 +33,7 @@ impl<'v> StringRef<'v> {
         StringRef::Bytes(bytes)
     }
 
-    /// A copy to keep.
+    /// Makes an owned copy.
     pub fn to_text(self) -> Text {
         match self {
             StringRef::Int(number) => Text::int(number),
@@ -46,7 +46,7 @@ impl<'v> StringRef<'v> {
         }
     }
 
-    /// The bytes when they are kept as such; `None` for a number.
+    /// The stored bytes, or `None` for an integer.
     #[inline]
     pub fn bytes(self) -> Option<&'v [u8]> {
         match self {
@@ -55,7 +55,7 @@ impl<'v> StringRef<'v> {
         }
     }
 
-    /// The bytes, made for a number. O(1), or O(digits).
+    /// The bytes. Allocates for an integer.
     #[inline]
     pub fn as_bytes(self) -> Cow<'v, [u8]> {
         match self {
@@ -75,7 +75,7 @@ impl<'v> StringRef<'v> {
         }
     }
 
-    /// The number that the string is, in canonical form.
+    /// The string's value, if it is a canonical integer.
     pub fn as_int(self) -> Option<i64> {
         match self {
             StringRef::Int(number) => Some(number),
@@ -105,7 +105,7 @@ impl<'v> StringRef<'v> {
     }
 }
 
-/// The value of a key, for looking at.
+/// A borrowed value.
 #[derive(Debug, Clone, Copy)]
 pub enum ValueRef<'v> {
     String(StringRef<'v>),
@@ -140,12 +140,12 @@ impl ValueRef<'_> {
             ValueRef::Hash(hash) => hash.encoding(),
             ValueRef::SortedSet(set) => set.encoding(),
             ValueRef::Stream(_) => "stream",
-            // As of a module's value.
+            // Redis reports module values as `raw` too.
             ValueRef::Custom(_) => "raw",
         }
     }
 
-    /// Whether a collection has no element left, so that its key must go. A stream's stays, and an application's.
+    /// Whether the value is an empty collection, whose key must be deleted. False for streams and custom values.
     pub fn is_empty_collection(self) -> bool {
         match self {
             ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => false,
@@ -156,8 +156,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Elements of a collection; of a string, how many it would be, each of 64 bytes. The same on every
-    /// replica. An application's value counts as one: what works on it is the application.
+    /// The value's size in elements, equal on every replica. A string counts one per 64 bytes. A custom value counts as
+    /// one, since only application code processes it.
     pub fn elements(self) -> usize {
         match self {
             ValueRef::String(string) => string.len() / 64,
@@ -170,7 +170,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// A copy to keep. O(size of the value).
+    /// Makes an owned copy. O(size of the value).
     pub fn to_value(self) -> Value {
         match self {
             ValueRef::String(string) => Value::String(string.to_text()),
@@ -184,7 +184,7 @@ impl ValueRef<'_> {
     }
 }
 
-/// Types of values but for strings, as entries number them.
+/// The non-string value types, numbered as in an entry's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Type {
@@ -196,15 +196,15 @@ pub enum Type {
     Custom,
 }
 
-/// A structure that an entry keeps behind a pointer: every [`Kind`] but a string.
+/// A value that an entry stores by pointer: every [`Kind`] except strings.
 ///
 /// # Safety
-/// `TYPE` is that of no other structure: it alone says what the pointer leads to.
+/// `TYPE` must be unique to the implementor, since it alone determines the pointer's type.
 pub unsafe trait Structure: Kind {
     const TYPE: Type;
 }
 
-// SAFETY: each has a type of its own.
+// SAFETY: each implementor has a distinct `TYPE`.
 unsafe impl Structure for List {
     const TYPE: Type = Type::List;
 }

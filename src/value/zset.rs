@@ -14,12 +14,12 @@ use super::{Kind, Text, Value};
 
 /// A sorted set: members with scores, none of which is NaN.
 ///
-/// Beside the order by rank it has that of its history, which scans and images go by: a new member comes
-/// last, and a removal puts the last member into the gap.
+/// Besides rank order, the members have a storage order, which scans and images use: a new member is appended, and a
+/// removal moves the last member into the gap.
 #[derive(Debug, Clone)]
 pub struct SortedSet(Thin<Large>);
 
-/// Members, whose values are their scores, beside the tree that has their order and shares their names.
+/// The large form: a table from member to score, and a tree in rank order that points to the table's names.
 #[derive(Debug)]
 struct Large {
     scores: Members<true>,
@@ -27,7 +27,7 @@ struct Large {
     outgrown: bool,
 }
 
-/// The flag of a block whose sorted set Redis would have turned into a `skiplist`; it never turns back.
+/// Block flag: Redis would have converted this sorted set to a `skiplist`. The conversion is permanent.
 const OUTGROWN: u8 = 1;
 
 impl Default for SortedSet {
@@ -58,13 +58,13 @@ impl SortedSet {
         }
     }
 
-    /// Gives a member a score, whether or not it is there. Answers its score before. O(log n).
+    /// Adds a member or updates its score. Returns the previous score. O(log n).
     ///
     /// # Panics
     /// When `score` is NaN: callers refuse it.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
         assert!(!score.is_nan(), "a score is a number");
-        // Minus zero is no score of its own: it becomes zero.
+        // Normalizes -0.0 to 0.0.
         let score = score + 0.0;
         let before = match self.0.view_mut() {
             ViewMut::Packed(block) => scored::insert(block, member, score),
@@ -79,7 +79,7 @@ impl SortedSet {
         before
     }
 
-    /// Takes a member out. Answers its score. O(log n).
+    /// Removes a member and returns its score. O(log n).
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match self.0.view_mut() {
             ViewMut::Packed(block) => scored::remove(block, member),
@@ -91,7 +91,7 @@ impl SortedSet {
         }
     }
 
-    /// Takes the member at `rank` out. O(log n).
+    /// Removes the member at `rank`. O(log n).
     pub fn remove_at(&mut self, rank: usize) -> Option<(Text, f64)> {
         let (member, score) = self.range(rank, rank + 1).next()?;
         let member = Text::key(member);
@@ -105,7 +105,7 @@ impl SortedSet {
         Some((member, score))
     }
 
-    /// The place of a member, 0 the lowest, and its score. O(log n).
+    /// The rank of a member (0 is the lowest) and its score. O(log n).
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match self.0.view() {
             View::Packed(block) => scored::rank(block, member),
@@ -116,8 +116,8 @@ impl SortedSet {
         }
     }
 
-    /// How many members from the lowest on satisfy `before`, which holds for none behind one for
-    /// which it does not. O(log n).
+    /// Counts the members that satisfy `before`, which must hold for a prefix of the rank order and no other member.
+    /// O(log n).
     pub fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
         match self.0.view() {
             View::Packed(block) => scored::partition_point(block, before),
@@ -143,7 +143,7 @@ impl SortedSet {
         }
     }
 
-    /// Member and score at `index` of the order of their history. O(1).
+    /// The member and score at `index` in storage order. O(1).
     pub fn at(&self, index: usize) -> Option<(&[u8], f64)> {
         match self.0.view() {
             View::Packed(block) => scored::at(block, index),
@@ -154,7 +154,7 @@ impl SortedSet {
         }
     }
 
-    /// Members and scores in the order of their history, which is what scans go by.
+    /// Members and scores in storage order, which scans use.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
         match self.0.view() {
             View::Packed(block) => Either::Packed(scored::iter(block)),
@@ -165,7 +165,7 @@ impl SortedSet {
         }
     }
 
-    /// One step of a scan: the next cursor (0: through) and the members visited.
+    /// One step of a scan: the next cursor (0 when done) and the members visited.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], f64)>) {
         let count = match self.is_outgrown() {
             true => count,
@@ -221,7 +221,7 @@ impl SortedSet {
         Ok(set)
     }
 
-    /// Takes the large form.
+    /// Converts to the large form.
     #[cold]
     fn enlarge(&mut self) -> &mut Large {
         let mut large = Large {
@@ -239,7 +239,7 @@ impl SortedSet {
         }
     }
 
-    /// Gives the large form up where few members are left and short enough.
+    /// Converts back to the packed form if the remaining members are few and short enough.
     #[inline]
     fn repack(&mut self) {
         if may_repack(self.len()) {
@@ -269,7 +269,7 @@ fn score_of(record: &Record<true>) -> f64 {
 }
 
 impl Large {
-    /// Gives a member a score. Answers its score before.
+    /// Sets a member's score. Returns the previous score.
     fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let (record, is_new) = self.scores.get_or_push(member, &score.to_le_bytes());
         if is_new {
@@ -288,7 +288,7 @@ impl Large {
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let order = &mut self.order;
-        // First where it is only pointed to.
+        // Remove from the tree first, because it points into the record.
         let record = self.scores.remove_with(member, |record| {
             order.remove(score_of(record), member);
         });
@@ -296,11 +296,11 @@ impl Large {
     }
 }
 
-/// What the tree has of a member.
+/// The tree item for a member.
 fn item_of(record: &Record<true>) -> Item {
     Item {
         score: score_of(record),
-        // SAFETY: scores all have 8 bytes; the tree is emptied of a member before its record goes.
+        // SAFETY: every score has 8 bytes, and a member is removed from the tree before its record is freed.
         member: unsafe { record.share() },
     }
 }
@@ -321,7 +321,7 @@ impl Clone for Large {
 }
 
 impl Drop for Large {
-    /// A large one is freed on another thread.
+    /// Frees a large sorted set on another thread.
     fn drop(&mut self) {
         if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
             let scores = std::mem::replace(&mut self.scores, Members::new());

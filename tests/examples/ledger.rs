@@ -1,9 +1,8 @@
 //! A bank of three processes that never loses a cent.
 //!
-//! Each process is a member of the cluster, and moves money between accounts by a command of its own, `TRANSFER`,
-//! which also counts in a journal: state of the application's own. Meanwhile one after the other is killed, with a
-//! transfer on its way, and comes back. In the end `porcupine` looks whether all that they were told could have come
-//! from one ledger that does one thing at a time.
+//! Each process is a cluster member. It moves money between accounts with a custom command, `TRANSFER`, which also
+//! updates a journal, a custom type. Meanwhile each process in turn is killed with a transfer in flight, and restarted.
+//! At the end, `porcupine` checks that the history is linearizable.
 //!
 //! `cargo run --example ledger`
 
@@ -32,7 +31,7 @@ fn main() -> AppResult<()> {
     }
 }
 
-/// How much was moved, and how often.
+/// The number and total amount of transfers.
 #[derive(Default, Clone, Serialize, Deserialize)]
 struct Journal {
     transfers: i64,
@@ -43,7 +42,7 @@ impl State for Journal {
     const NAME: &'static str = "journal";
 }
 
-/// What the application adds to the engine: the same in each process, before its node starts.
+/// Registers the custom type and commands. Every process must do this before its node starts.
 fn register() -> Result<(), quorate::Error> {
     Journal::register()?;
     quorate::Command::write("transfer", |replica, args| {
@@ -87,7 +86,7 @@ fn accounts() -> Vec<String> {
     (0..ACCOUNTS).map(|n| format!("account:{n}")).collect()
 }
 
-/// One process: carries out each line that it reads, and says what came of it.
+/// A member process: runs each line of stdin as a command, and prints the result.
 fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
     register()?;
     let node = Node::builder()
@@ -97,7 +96,7 @@ fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
         .secret("of the bank")
         .start()?;
     node.ready().wait()?;
-    // Whoever is first opens the accounts, all of them at once.
+    // The first member to get here opens all accounts atomically.
     let opening = OPENING_BALANCE.to_string();
     let open = accounts()
         .into_iter()
@@ -128,7 +127,7 @@ fn member(number: usize, folder: &Path, addresses: &[String]) -> AppResult<()> {
     Ok(node.stop().wait()?)
 }
 
-/// A process as the bank sees it.
+/// A handle to a member process.
 struct Member {
     process: Child,
     stdout: BufReader<std::process::ChildStdout>,
@@ -165,18 +164,18 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It has ended where there is nothing to kill.
+        // Fails only if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// What was asked for, and what came of it.
+/// An operation and its result.
 #[derive(Debug, Clone)]
 enum LedgerOp {
-    /// From, to, amount; its number in the journal, or why there is none.
+    /// From, to, amount and result.
     Transfer(usize, usize, i64, TransferResult),
-    /// The last number, and all balances.
+    /// The number of transfers, then all balances.
     Read(Vec<i64>),
 }
 
@@ -187,12 +186,12 @@ enum TransferResult {
     Unknown,
 }
 
-/// The ledger as it should be.
+/// The sequential model of the ledger.
 #[derive(Debug, Clone)]
 struct Ledger;
 
 impl Model for Ledger {
-    /// As [`LedgerOp::Read`] tells it.
+    /// In the format of [`LedgerOp::Read`].
     type State = Vec<i64>;
     type Op = LedgerOp;
     type Metadata = ();
@@ -224,12 +223,12 @@ impl Model for Ledger {
     }
 }
 
-/// How often each process is killed, and what it does before.
+/// How often each process is killed, and how many operations it runs before each kill.
 const KILLS: usize = 2;
 const OPS_PER_KILL: usize = 40;
 
-/// Works with one process, and kills it now and then. Answers what happened when, and the process: the others need it
-/// for their quorum.
+/// Drives one process, and kills it periodically. Returns the history and the running process, which the others still
+/// need for their quorum.
 fn work(
     number: usize,
     start: &dyn Fn() -> AppResult<Member>,
@@ -275,7 +274,7 @@ fn work(
                 LedgerOp::Transfer(from, to, amount, TransferResult::InsufficientFunds)
             }
             Some("unknown") if !is_read => {
-                // It may still happen.
+                // The transfer may still take effect.
                 return_time = i64::MAX;
                 LedgerOp::Transfer(from, to, amount, TransferResult::Unknown)
             }
@@ -342,7 +341,7 @@ fn bank() -> AppResult<()> {
         );
     }
     println!("{} times nobody missed a cent", reads.len());
-    // Whoever does is noticed.
+    // The checker must detect a missing cent.
     reads[0][1] -= 1;
     assert_eq!(check(&history), CheckResult::Illegal);
     Ok(())

@@ -1,5 +1,5 @@
-//! Counts words in several threads. What was a `Mutex<HashMap<String, u64>>` is a map of a node: it is there
-//! after a restart, and other processes may have it, too.
+//! Counts words in several threads, with a node's map in place of a `Mutex<HashMap<String, u64>>`. The map survives
+//! restarts, and can be shared with other processes.
 //!
 //! `cargo run --example shared_map`
 

@@ -1,17 +1,16 @@
-//! What must hold for collections, whatever is done to them.
+//! Properties of collections under any sequence of operations.
 //!
-//! - They have the content and the order of a plain vector in which a removal puts the last member into the
-//!   gap, across all the forms that they take on the way.
-//! - One that comes out of an image equals the one that went in, and stays equal to it.
+//! - Content and order match those of a plain vector with `swap_remove`, across all encoding changes.
+//! - A deserialized copy equals the original, and stays equal under the same operations.
 
 use std::collections::HashMap;
 
 use quorate::value::{EncodingLimits, Hash, ImageReader, Kind, List, Set, SortedSet, Value};
 
-/// Members of a run: enough of them cross every limit between forms.
+/// The most members that one step adds or removes: enough to cross every encoding threshold.
 const RUN_MAX: usize = 400;
 
-/// Names with values in the order of their history.
+/// Name-value pairs, in the order that insertions and `swap_remove` produce.
 #[derive(Default)]
 struct Model {
     members: Vec<(Vec<u8>, Vec<u8>)>,
@@ -41,17 +40,17 @@ impl Model {
     }
 }
 
-/// A collection beside its model.
+/// A collection under test.
 trait Subject: Kind + Clone + Default + 'static {
     fn put(&mut self, name: &[u8], value: &[u8]) -> bool;
     fn remove(&mut self, name: &[u8]) -> bool;
     fn members(&self) -> Vec<(Vec<u8>, Vec<u8>)>;
     fn has(&self, name: &[u8], value: &[u8]) -> bool;
-    /// What else it answers is right.
+    /// Checks the type's other accessors against the model.
     fn check(&self, model: &Model);
 }
 
-/// What a value stands for as a score.
+/// Derives a score from a value.
 fn score(value: &[u8]) -> f64 {
     let number = value
         .iter()
@@ -152,7 +151,7 @@ impl Subject for SortedSet {
     }
 }
 
-/// The name number `number`: a number, a short string or a long one.
+/// The member name for `number`: an integer, a short string or a long one, depending on `kind`.
 fn name(kind: u8, number: usize) -> Vec<u8> {
     match kind % 8 {
         0..4 => format!("{}", number as i64 * 37 - 5000).into_bytes(),
@@ -161,7 +160,7 @@ fn name(kind: u8, number: usize) -> Vec<u8> {
     }
 }
 
-/// Does what `data` says, 4 bytes a step, to the collection that its first byte names.
+/// Interprets `data` as operations of 4 bytes each. The first byte selects the collection type.
 ///
 /// # Panics
 /// When one of the properties above does not hold.

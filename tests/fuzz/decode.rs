@@ -1,19 +1,19 @@
-//! What must hold for the decoder of requests, whatever bytes come.
+//! Properties of the request decoder for any input.
 //!
-//! - It never panics and never reads past what came.
-//! - However the bytes are split over reads, the same requests and the same error come out.
-//! - A request that was decoded is the same when it is written down and decoded again.
+//! - The decoder never panics, and never reads past the input.
+//! - The requests and the error do not depend on how the input is split across reads.
+//! - A decoded request survives encoding and decoding again.
 
 use quorate::resp::{Args, Decoded, Decoder};
 
-/// What a byte stream meant.
+/// The result of decoding a byte stream.
 #[derive(Debug, PartialEq, Eq)]
 struct DecodedStream {
     requests: Vec<Vec<Vec<u8>>>,
     error: Option<String>,
 }
 
-/// Decodes `bytes` whole and in pieces. `split` says how they are cut.
+/// Decodes `bytes` at once and in pieces, whose size `split` selects.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
@@ -26,8 +26,7 @@ pub fn check(split: u8, bytes: &[u8]) {
     assert_eq!(again.error, None);
 }
 
-/// Decodes `bytes` as if they came `step` at a time. What was taken is taken out of the buffer, as
-/// a connection does.
+/// Decodes `bytes` as if they arrived `step` at a time. Drains consumed bytes from the buffer, as a connection does.
 fn decode(bytes: &[u8], step: usize) -> DecodedStream {
     let mut decoder = Decoder::default();
     let mut requests = Vec::new();

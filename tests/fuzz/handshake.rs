@@ -1,7 +1,7 @@
-//! What must hold for the handshakes of clients that encrypt, whatever bytes come.
+//! Properties of the server's TLS handshake for any input.
 //!
-//! - They never panic, keep no more than they may, and end: well or with an error.
-//! - Who does not go through the whole of one is never taken for a client.
+//! - The handshake never panics, buffers a bounded amount, and ends in success or an error.
+//! - A peer that does not complete the handshake is never accepted.
 
 use std::fs;
 use std::io::Write;
@@ -12,7 +12,7 @@ use quorate::tls::{Handshake, Session, Settings};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 
-/// Bytes that a server has to say in one at most: its certificate is a small one.
+/// Upper bound on the server's handshake output, given its small certificate.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 
 static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new(|| {
@@ -45,8 +45,8 @@ static CONFIGS: LazyLock<(Arc<ServerConfig>, Arc<ClientConfig>)> = LazyLock::new
     (server, client.into())
 });
 
-/// Shows the bytes to a server, then a real client's with changes that the bytes say. `split` says how they
-/// are cut.
+/// Feeds `bytes` to a server, then a real client's handshake mutated according to `bytes`. `split` selects the size of
+/// the reads.
 ///
 /// # Panics
 /// When one of the properties above does not hold.
@@ -66,8 +66,7 @@ pub fn check(split: u8, bytes: &[u8]) {
     mutated_handshake(bytes, step);
 }
 
-/// A client that is known goes on, with the bytes in place of some of what it says. Whatever that does, nothing
-/// of it is taken for content.
+/// Inserts `bytes` into a record on an established session. They must never come out as plaintext.
 fn inject_into_session(
     client: &mut ClientConnection,
     session: &mut Session,
@@ -96,8 +95,8 @@ fn inject_into_session(
     assert!(session.close_notify().len() <= OUTPUT_BYTES_MAX);
 }
 
-/// A client's handshake and first request, in which each three bytes of `changes` change one: two say which,
-/// one how.
+/// Runs a real client's handshake and first request with mutations. Each takes three bytes of `changes`: two for the
+/// offset, one for the XOR mask.
 fn mutated_handshake(changes: &[u8], step: usize) {
     let name = ServerName::try_from("localhost").expect("a name");
     let mut client = ClientConnection::new(CONFIGS.1.clone(), name).expect("a client");

@@ -1,12 +1,12 @@
-//! Any bytes as an RDB file: it ends or is refused, and what it holds is written and read again.
+//! Reads any input as an RDB file: the reader finishes or fails, and every value survives a round trip.
 
 use std::io::Cursor;
 
 use quorate::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
 use quorate::value::{EncodingLimits, Value};
 
-/// Bytes that a value may take for each of the input's, besides a few: 88 is what LZF can say with one, and a
-/// place in a table comes with each element.
+/// Heap bytes that a value may use per input byte, besides a constant. LZF expands by a factor of up to 88, and each
+/// element needs a table slot.
 const GROWTH_MAX: usize = 400;
 
 fn serialize(value: &Value) -> Vec<u8> {
@@ -15,7 +15,7 @@ fn serialize(value: &Value) -> Vec<u8> {
     out
 }
 
-/// `version` chooses the file's, where the input does not say it.
+/// `version` selects the file header, unless the input has one.
 pub fn check(version: u8, data: &[u8]) {
     let limits = EncodingLimits::default();
     let magic = match version % 4 {

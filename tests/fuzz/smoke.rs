@@ -1,6 +1,5 @@
-//! The fuzz targets for a moment, on stable Rust: seeds and mutations of them through the same
-//! functions. A failure prints its seed; `QUORATE_FUZZ_SEED` runs another one,
-//! `QUORATE_FUZZ_ROUNDS` more of them.
+//! Runs the fuzz targets briefly on stable Rust, with the seed inputs and mutations of them. A failure prints its
+//! random seed. `QUORATE_FUZZ_SEED` sets the seed, and `QUORATE_FUZZ_ROUNDS` the number of rounds.
 
 mod collections;
 mod decode;
@@ -15,10 +14,10 @@ use rand::{Rng, RngExt, SeedableRng};
 /// Rounds that take a few seconds in a debug build.
 const ROUNDS: u64 = 60_000;
 
-/// Histories of collections: the same.
+/// Rounds for the `collections` target, which also take a few seconds.
 const COLLECTION_ROUNDS: u64 = 600;
 
-/// Longest of them, 4 bytes a step.
+/// Longest input for `collections`, at 4 bytes per operation.
 const COLLECTION_BYTES_MAX: usize = 400;
 
 /// Longest input made by mutation, in bytes.
@@ -53,7 +52,7 @@ fn decoder() {
 
 #[test]
 fn handshakes() {
-    // Each signs twice.
+    // Fewer rounds, because each computes two signatures.
     run(&seeds("handshake"), ROUNDS / 60, handshake::check);
 }
 
@@ -64,7 +63,7 @@ fn rdb_files() {
     run(&seeds, ROUNDS / 2, rdb::check);
 }
 
-/// Checks the seeds in all cuts, and so many mutations of them.
+/// Checks each seed input with every `split` value, then `rounds` mutations.
 fn run(seeds: &[Vec<u8>], rounds: u64, check: fn(u8, &[u8])) {
     for seed in seeds {
         for split in 0..=u8::MAX {
@@ -100,7 +99,7 @@ fn collections() {
     }
 }
 
-/// Pieces that a random byte seldom makes.
+/// Protocol fragments that random bytes rarely produce.
 const TOKENS: &[&[u8]] = &[
     b"\r\n",
     b"\r",

@@ -1,11 +1,10 @@
-//! Histories of transactions, as `adya` checks them: of the real binary (`it`) and of the
-//! simulation (`sim`).
+//! Transaction histories for the `adya` checker, shared by the integration tests (`it`) and the simulation (`sim`).
 
 use std::time::Duration;
 
 use adya::{History, Opts, Report, Workload};
 
-/// A part of a transaction, with what came back.
+/// One operation of a transaction: its key, and the value written or read.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MicroOp {
     Append(u64, u64),
@@ -19,7 +18,7 @@ pub enum Kind {
     Invoke,
     Ok,
     Fail,
-    /// Nobody knows whether it happened.
+    /// The outcome is unknown.
     Info,
 }
 
@@ -30,7 +29,7 @@ pub struct Event {
     pub parts: Vec<MicroOp>,
 }
 
-/// As adya reads it: a line for each event.
+/// Formats a history for adya, with one JSON line per event.
 pub fn to_json_lines(events: &[Event]) -> String {
     let part = |part: &MicroOp, kind: Kind| match part {
         MicroOp::Append(key, value) => format!("[\"append\",{key},{value}]"),
@@ -59,8 +58,7 @@ pub fn check(events: &[Event], workload: Workload) -> Report {
     let history = History::from_json(&to_json_lines(events)).expect("our own lines");
     let options = Opts {
         timeout: Duration::from_secs(20),
-        // Every key is a register that one command reads or writes at a time: the checks of single
-        // keys hold the server to that.
+        // The single-key checks verify separately that every key is linearizable.
         linearizable_keys: true,
         wfr_keys: false,
         ..Opts::default()

@@ -1,4 +1,4 @@
-//! What an application adds to the engine, which this test is: state of its own, and following what changes.
+//! Extensions by an embedding application, which this test acts as: custom types and commands, and the change feed.
 
 use std::path::Path;
 
@@ -68,18 +68,18 @@ fn custom_values_behave_like_built_in_types() {
         assert_eq!(client.run(script), integer(4));
         assert_eq!(client.run("NOTEANY x y z"), integer(3));
 
-        // Who may not touch a key may not by such a command.
+        // Custom commands obey ACL key patterns.
         client.run("ACL SETUSER ada on nopass ~c +note +noteany +select");
         let mut ada = TestClient::connect(port);
         assert_eq!(ada.run("AUTH ada x"), ok());
         assert!(ada.run("NOTE d five").is_error("NOPERM"));
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
         assert_eq!(ada.run("NOTEANY c"), integer(1));
-        // Another command's right to a key is none for this one.
+        // A selector's key pattern does not apply to other commands.
         client.run("ACL SETUSER ada (+get ~d)");
         assert!(ada.run("NOTEANY d").is_error("NOPERM"));
 
-        // A dump is taken back, but not where nobody knows the type.
+        // A dump can be restored, but not on a server that lacks the type.
         let dump = client.run("DUMP c").bytes().to_vec();
         let restore = |client: &mut TestClient| {
             client.call(&[b"RESTORE", &b"c"[..], b"0", &dump, b"REPLACE"])
@@ -87,7 +87,7 @@ fn custom_values_behave_like_built_in_types() {
         let refused = restore(&mut Server::start(1, &[]).client());
         assert!(refused.is_error("ERR a value of the type 'notes' of an application"));
 
-        // From the log, from a checkpoint, and from both.
+        // Recovery from the log, from a checkpoint, and from both.
         let digest = client.run("DEBUG DIGEST");
         let mut running = node;
         for save in [false, true, false] {
@@ -129,7 +129,7 @@ fn a_server_without_the_custom_type_or_command_fails_to_start() {
     }
 }
 
-/// What a set of changes says: `database key event` each.
+/// Formats each change as `database key event`.
 fn format_changes(set: &ChangeSet) -> Vec<String> {
     let changes = set.changes.iter().map(|one| {
         let key = one.key.as_deref().map(String::from_utf8_lossy);
@@ -143,7 +143,7 @@ fn format_changes(set: &ChangeSet) -> Vec<String> {
     changes.collect()
 }
 
-/// Reads on to a change of this key.
+/// Reads change sets up to the first that contains `key`.
 fn read_until(changes: &mut quorate::Changes, key: &str) -> Vec<ChangeSet> {
     let mut sets = Vec::new();
     let is_last = |set: &ChangeSet| {
@@ -207,7 +207,7 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
         assert_eq!(told, expected);
         assert!(sets.is_sorted_by_key(|set| set.index));
 
-        // The same again from any index on, whatever the node has of it: its log, a checkpoint, both.
+        // The feed replays from any index after recovery from the log, a checkpoint, or both.
         for save in [false, true, false] {
             if save {
                 assert_eq!(TestClient::connect(port).run("SAVE"), ok());
@@ -230,7 +230,7 @@ fn the_change_feed_is_ordered_and_replays_after_a_restart() {
     }
 }
 
-/// Who joins has the same changes from there on, and says that it lacks those before.
+/// A joining node has the same changes from its checkpoint on, and reports a gap before that.
 #[test]
 fn every_node_has_the_same_change_feed() {
     register();
@@ -244,7 +244,7 @@ fn every_node_has_the_same_change_feed() {
     let first = build(0).start().unwrap();
     first.ready().wait().unwrap();
     first.execute(["NOTE", "a", "one"]).wait().unwrap();
-    // So that the other one gets a checkpoint, and no log.
+    // Makes the second node join from a checkpoint instead of the log.
     first.execute(["SAVE"]).wait().unwrap();
     let second = build(1).join([&addresses[0]]).start().unwrap();
     second.ready().wait().unwrap();
@@ -307,7 +307,7 @@ fn execute_all_returns_replies_in_order() {
         for (at, reply) in replies.iter().enumerate() {
             match at {
                 7 => assert!(reply.is_err()),
-                // It runs beside the one that makes a string of its key.
+                // This races with the APPEND that makes its key a string.
                 8 => {}
                 _ => assert_eq!(reply, &Ok(Reply::Int(keys[at].len() as i64))),
             }

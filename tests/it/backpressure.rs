@@ -1,4 +1,4 @@
-//! Clients that write much and read late or never, and those that are closed in the midst of it.
+//! Backpressure on clients that send a lot and read late or never, and closing connections in mid-request.
 
 use crate::kit::{
     Server, TestClient, Value, bulk, command, error, eventually, field, for_each_core_count, ok,
@@ -40,7 +40,7 @@ fn a_client_may_write_everything_before_it_reads() {
     });
 }
 
-/// What somebody asks for and never reads takes little memory and nobody's time.
+/// Requests whose replies are never read use bounded memory and do not delay other clients.
 #[test]
 fn a_client_that_never_reads_uses_bounded_memory() {
     for_each_core_count(|server| {
@@ -60,8 +60,8 @@ fn a_client_that_never_reads_uses_bounded_memory() {
     });
 }
 
-/// One that neither reads nor stops sending is closed in the end, by its own limit or by that of all
-/// together, and learns it at once.
+/// A client that keeps sending without reading is disconnected by the per-client or the total limit, and its sends fail
+/// promptly.
 #[test]
 fn a_client_over_a_buffer_limit_is_disconnected() {
     for (limit, counter) in [
@@ -88,7 +88,7 @@ fn a_client_over_a_buffer_limit_is_disconnected() {
     }
 }
 
-/// Whoever is closed in the midst of a send reads why, or learns at least that it is over.
+/// A client that is disconnected while sending receives the error, or at least sees the connection close.
 #[test]
 fn a_client_disconnected_while_sending_receives_the_error() {
     for_each_core_count(|server| {
@@ -111,7 +111,7 @@ fn a_client_disconnected_while_sending_receives_the_error() {
                 String::from_utf8_lossy(expected)
             );
         }
-        // By another client, in the midst of a large request.
+        // Killed by another client in the middle of a large request.
         let mut wire = server.client();
         let mut killed = server.client();
         killed.run("CLIENT SETNAME killed");
@@ -128,7 +128,8 @@ fn a_client_disconnected_while_sending_receives_the_error() {
     });
 }
 
-/// Who was told of a mistake is waited for to read that, and so are others, but not any number of them.
+/// After a protocol error the socket lingers so that the client can read the error. The number of such sockets is
+/// limited.
 #[test]
 fn lingering_connections_are_bounded() {
     let server = Server::start(1, &[]);
@@ -148,7 +149,7 @@ fn lingering_connections_are_bounded() {
     });
 }
 
-/// The last word reaches also who has sent a request that nobody will read.
+/// The error arrives even if the client has sent a request that the server never reads.
 #[test]
 fn a_client_rejected_by_maxclients_receives_the_error() {
     let server = Server::start(1, &["--maxclients", "1"]);
@@ -163,7 +164,7 @@ fn a_client_rejected_by_maxclients_receives_the_error() {
     assert_eq!(wire.run("EXISTS k"), Value::Int(0));
 }
 
-/// A request that was sent before the client closed its side is answered, however many there are.
+/// Every request sent before a half-close gets its reply.
 #[test]
 fn a_half_closed_client_receives_all_replies() {
     for_each_core_count(|server| {

@@ -40,7 +40,7 @@ fn a_single_node_reports_all_slots() {
         assert_eq!(field(&info, "cluster_state"), Some("ok"));
         assert_eq!(field(&info, "cluster_slots_ok"), Some("16384"));
         assert_eq!(field(&info, "cluster_known_nodes"), Some("1"));
-        // Clients need not know of it, unless they are sent to the leader.
+        // Cluster mode is announced only if followers redirect.
         for (mode, enabled, redis_mode) in
             [("forward", "0", "standalone"), ("redirect", "1", "cluster")]
         {
@@ -69,13 +69,13 @@ fn countkeysinslot_and_getkeysinslot_find_a_slots_keys() {
         let mut client = server.client();
         assert_eq!(client.run("CLUSTER KEYSLOT foo"), integer(12182));
         assert_eq!(client.run("CLUSTER KEYSLOT x{foo}y"), integer(12182));
-        // So many that a walk takes several slices.
+        // Enough keys that a scan takes several time slices.
         for number in 0..3000 {
             client.send(format!("SET other:{number} x\r\n"));
         }
         client.replies(3000);
         let others = client.run("CLUSTER COUNTKEYSINSLOT 12182").int();
-        // Behind the writes of its own pipeline.
+        // The count includes earlier writes of the same pipeline.
         for number in 0..40 {
             client.send(format!("SET {{foo}}:{number} x\r\n"));
         }
@@ -106,13 +106,13 @@ fn slot_counts_add_up_to_the_number_of_keys() {
             client.send(format!("SET key:{number} x\r\n"));
         }
         client.replies(100);
-        // Many walks at once.
+        // Many concurrent scans.
         for slot in 0..16384 {
             client.send(format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"));
         }
         let counted: i64 = client.replies(16384).iter().map(Value::int).sum();
         assert_eq!(counted, 100);
-        // Of the connection's database, without what is past its expiry.
+        // Only the selected database counts, without expired keys.
         assert_eq!(client.run("SELECT 1"), ok());
         assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 12182"), integer(0));
         assert_eq!(client.run("SET foo x PX 1"), ok());
@@ -134,7 +134,7 @@ fn a_single_node_reports_itself_as_leader() {
         let mut client = server.client();
         let address = format!("127.0.0.1:{}", server.port());
         assert_eq!(client.run("SET a 1"), ok());
-        // The write is answered before every shard has told how far it is.
+        // The reply to a write may precede some shards' progress reports.
         eventually("what was written is known to be applied", || {
             let info = client.run("INFO raft").text();
             field(&info, "raft_applied_index") == field(&info, "raft_last_index")
@@ -151,7 +151,7 @@ fn a_single_node_reports_itself_as_leader() {
             ("RAFT PEERS", "RAFTPEERS"),
             ("RAFT STATS", "RAFTSTATS"),
         ] {
-            // What a node alone writes for itself may come between.
+            // Retry: an internal log entry may come between the two commands.
             eventually(long, || client.run(long) == client.run(flat));
         }
         assert_eq!(client.run("RAFT LEADER"), bulk(&address));
@@ -179,7 +179,7 @@ fn a_single_node_reports_itself_as_leader() {
         assert_eq!(field(&info, "raft_has_quorum"), Some("1"));
         assert_eq!(field(&info, "raft_elections"), Some("1"));
         assert_eq!(field(&info, "raft_checkpoint_index"), Some("0"));
-        // It may have written something for itself since.
+        // Internal entries may have been logged since.
         let has_grown = |value: Option<&str>| value.unwrap().parse::<i64>().unwrap() >= *offset;
         assert!(has_grown(field(&info, "raft_applied_index")), "{info}");
         let replication = client.run("INFO replication").text();
@@ -229,7 +229,7 @@ fn invalid_membership_changes_are_rejected() {
                 "{message}"
             );
         }
-        // The only voter can neither go nor hand over, and goes on.
+        // The only voter cannot be demoted or removed or transfer its leadership, and keeps serving.
         let myself = format!("127.0.0.1:{}", server.port());
         for command in ["RAFT DEMOTE", "RAFT REMOVEPEER", "RAFT TRANSFER"] {
             let refused = client.run(&format!("{command} {myself}"));

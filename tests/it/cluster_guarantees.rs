@@ -1,13 +1,13 @@
-//! Three nodes: what they promise of each other's copies. Digests, `durability all`, WAIT, WAITAOF.
+//! Replication guarantees on three nodes: digests, expiry, read leases, `durability all`, WAIT and WAITAOF.
 
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Connection, Value, bulk, command, encode, eventually, integer, ok};
 
-/// Far above the waits that are asked for, for a crowded machine; far below those without an end.
+/// Far above the requested timeouts, for a loaded machine, but low enough to detect an endless wait.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Three nodes: with one shard, with two, and with three beside a core for Raft.
+/// Three nodes: with one shard, with two, and with three plus a dedicated Raft core.
 fn start_cluster() -> Cluster {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 2, 4]);
     cluster.bootstrap(3);
@@ -18,13 +18,13 @@ fn connections(cluster: &Cluster) -> Vec<Connection> {
     (0..3).map(|node| cluster.connect(node)).collect()
 }
 
-/// Who leads, and the other two.
+/// The leader and the two followers.
 fn roles(cluster: &Cluster) -> (usize, [usize; 2]) {
     let leader = cluster.leader();
     (leader, [(leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// What `RAFT DIGEST` says: state, agreed index, mismatch.
+/// The fields of `RAFT DIGEST`: state, agreed index, mismatch.
 fn digest(connection: &mut Connection) -> (String, i64, String) {
     let report = connection.run("RAFT DIGEST");
     let report = report.elements();
@@ -39,7 +39,7 @@ fn digest(connection: &mut Connection) -> (String, i64, String) {
     (report[1].text(), agreed, mismatch)
 }
 
-/// Writes of many kinds, over shards, through one node after the other.
+/// Sends writes of many kinds, some across shards, through each node.
 fn load(cluster: &Cluster, round: usize) {
     for node in 0..3 {
         let mut connection = cluster.connect(node);
@@ -96,7 +96,7 @@ fn digests_agree_under_load_and_detect_a_corrupted_replica() {
     for connection in &mut connections {
         let (_, _, mismatch) = digest(connection);
         assert!(mismatch.starts_with("at index "), "{mismatch}");
-        // A node that had not told yet is not named.
+        // A node whose digest had not arrived yet is not listed.
         let is_named = |node: &usize| mismatch.contains(&cluster.address(*node));
         let named = (0..3).filter(is_named).count();
         assert!(is_named(&0) && named >= 2, "{mismatch}");
@@ -126,12 +126,12 @@ fn only_the_leader_proposes_expiry() {
         }
         followers.map(forwarded) == before
     };
-    // Right after the bootstrap a follower may forward batches of its own: its limit for scripts.
+    // Right after the bootstrap a follower may forward an internal batch: its script memory limit.
     let rounds: Vec<bool> = (0..10).map(is_clean).collect();
     assert!(rounds.windows(3).any(|run| run == [true; 3]), "{rounds:?}");
 }
 
-/// A leader that nobody hears any more reads on for as long as nobody else can lead, and no longer.
+/// An isolated leader serves reads while its lease lasts, and no longer.
 #[test]
 fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
     let times = [
@@ -155,7 +155,7 @@ fn lease_reads_need_no_quorum_round_until_the_lease_expires() {
         let in_time = started.elapsed() < lease - 2 * heartbeat;
         assert!(!in_time || read == value, "without a round: {read:?}");
         if !in_time {
-            // The machine stood still: another node may be elected now.
+            // The machine stalled: another node may be elected now.
             followers.iter().for_each(|node| cluster.resume(*node));
             let (leader, others) = roles(&cluster);
             (connection, followers) = (cluster.connect(leader), others);
@@ -182,9 +182,9 @@ fn expect_all_voters(connections: &mut [Connection]) {
     }
 }
 
-/// Whether writes at `all`, while a voter stands still, wait for it through each of `nodes`, and
-/// writes of others are done before them. False: the machine stood still for so long that it was
-/// known before that a voter is missing, or that they waited their time.
+/// With a voter paused: whether writes at durability `all` through each of `nodes` wait for it, while other writes
+/// complete first. False if the machine stalled so long that the voter was already known to be down, or the writes had
+/// timed out.
 fn are_overtaken(cluster: &Cluster, connections: &mut [Connection], nodes: [usize; 2]) -> bool {
     let started = Instant::now();
     for node in nodes {
@@ -216,7 +216,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
     for (node, connection) in connections.iter_mut().enumerate() {
         assert_eq!(connection.run("CLIENT DURABILITY all"), ok());
         assert_eq!(connection.run("SET key all"), ok(), "through node {node}");
-        // Mixed in one pipeline: replies keep their order, and each is its own.
+        // With mixed levels in one pipeline, each reply still matches its request.
         let lines = [
             "SET key 1",
             "WITH DURABILITY high INCR key",
@@ -278,7 +278,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
     let mut connections = connections(&cluster);
     let acks = |local, others| Value::Array(vec![Value::Int(local), Value::Int(others)]);
     for connection in &mut connections {
-        // At once where nothing was written, and where all have it.
+        // WAIT returns at once if nothing was written, or all nodes have the write.
         assert_eq!(connection.run("WAIT 2 0"), Value::Int(2));
         assert_eq!(connection.run("CLIENT DURABILITY low"), ok());
         for n in 0..20 {
@@ -295,7 +295,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
         assert_eq!(connection.run("SET key 2"), ok());
         assert_eq!(connection.run("WAIT 1 0"), Value::Int(1));
         assert_eq!(connection.run("WAITAOF 1 1 0"), acks(1, 1));
-        // The core goes on with everybody else, however long one waits, and forgets who goes away.
+        // An endless WAIT does not block other clients, and is dropped when its client disconnects.
         let mut waiting = cluster.connect(node);
         assert_eq!(waiting.run("SET key 2"), ok());
         waiting.send(&command(&["WAIT", "2", "0"])).expect("sent");
@@ -316,7 +316,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
             assert!(elapsed < WAIT_MAX, "{line}: after {elapsed:?}");
         }
     }
-    // For ever ends when the node is back.
+    // A WAIT without a timeout returns when the node resumes.
     let mut requests = Vec::new();
     for words in [
         &["SET", "key", "3"][..],
@@ -327,7 +327,7 @@ fn wait_counts_the_other_nodes_that_have_a_write() {
     }
     connections[other].send(&requests).expect("sent");
     assert_eq!(connections[other].reply().expect("a reply"), ok());
-    // One that goes away meanwhile is forgotten.
+    // A client that disconnects meanwhile does not disturb it.
     let mut disconnected = cluster.connect(leader);
     assert_eq!(disconnected.run("SET key 3"), ok());
     disconnected

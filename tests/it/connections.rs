@@ -1,4 +1,4 @@
-//! Connections: how many, how long, how full, and who ends them.
+//! Client connections: limits, timeouts, cleanup and the CLIENT command.
 
 use std::time::{Duration, Instant};
 
@@ -33,9 +33,9 @@ fn closed_connections_leak_no_descriptors() {
             for (number, client) in clients.iter_mut().enumerate() {
                 match (round + number) % 5 {
                     0 => drop(client.run("PING")),
-                    // Left midway.
+                    // Disconnects in the middle of a request.
                     1 => client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk"),
-                    // Left with replies unread.
+                    // Disconnects with unread replies.
                     2 => client.send(command(&["INFO"])),
                     3 => client.send(command(&["SET", "k", "v"])),
                     _ => {}
@@ -111,7 +111,7 @@ fn idle_clients_are_closed_after_the_timeout() {
             let answered =
                 client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG");
             if !answered {
-                // This machine stood still for as long: it was silent, too.
+                // The machine stalled for longer than the timeout, so this client was idle too.
                 let idle = before.elapsed();
                 assert!(idle >= Duration::from_secs(1), "closed after {idle:?}");
                 client = server.client();
@@ -156,7 +156,6 @@ fn a_client_that_never_reads_is_closed_at_its_limit() {
     });
 }
 
-/// What a client sends and never reads the replies of does not pile up in the server.
 #[test]
 fn a_client_that_never_reads_has_bounded_buffers() {
     let server = Server::start(1, &[]);

@@ -1,5 +1,5 @@
-//! The differences from Redis that the manual lists, unless the tests of their subject show them. Where a
-//! `redis-server` can show its side, it does.
+//! Tests of the documented differences from Redis that no other test covers. Where possible, they also check the
+//! behaviour of `redis-server`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use crate::kit::{
     format_reply, free_port, integer, ok,
 };
 
-/// Runs the requests here and on Redis: a request, our reply, and theirs.
+/// Runs requests on quorate and on Redis. Each tuple has a request and the prefixes of both expected replies.
 fn expect_both(exchanges: &[(&str, &str, &str)]) {
     let (server, redis) = (Server::start(2, &[]), Redis::start());
     let (mut ours, mut theirs) = (server.client(), TestClient::connect(redis.port()));

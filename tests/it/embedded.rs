@@ -1,5 +1,5 @@
-//! Nodes inside an application, which this test is: in one cluster with a server, and with a port for
-//! Redis clients.
+//! Nodes embedded in an application, which this test acts as: in a cluster with a server, and with a port for Redis
+//! clients.
 
 use std::process::Command;
 use std::sync::Once;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kit::{Server, TestClient, bulk, eventually, field, free_port, integer, ok};
 
-/// What somebody wants to remember.
+/// A custom type for the tests: a list of strings.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 struct Notes(Vec<String>);
 
@@ -66,7 +66,7 @@ fn register_notes() {
     any.at_least(1).register().unwrap();
 }
 
-/// Gives this process its own commands, before its first node.
+/// Registers the custom commands. Must be called before the process starts its first node.
 pub fn register() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -96,7 +96,6 @@ pub fn register() {
     });
 }
 
-/// They are called as any other, and bound by the same rules.
 #[test]
 fn custom_commands_behave_like_built_in_ones() {
     register();
@@ -108,7 +107,7 @@ fn custom_commands_behave_like_built_in_ones() {
         node.ready().wait().unwrap();
         let mut client = TestClient::connect(port);
         assert_eq!(client.run("Take a b"), integer(1));
-        // Names that became known after cluster version 1 stay the application's.
+        // Names that became built-in after cluster version 1 can still be custom commands.
         assert_eq!(client.run("DIGEST a"), crate::kit::Value::Nil);
         assert_eq!(client.run("JSON.GET a"), crate::kit::Value::Nil);
         let wrong = client.run("TAKE a");
@@ -124,7 +123,7 @@ fn custom_commands_behave_like_built_in_ones() {
             client.run("COMMAND INFO take").elements()[0].elements()[1],
             integer(3)
         );
-        // The application's own faults harm nobody else.
+        // A panic or a recursive call in a custom command is only an error reply.
         assert!(
             client
                 .run("FAIL")
@@ -136,7 +135,7 @@ fn custom_commands_behave_like_built_in_ones() {
                 .is_error("ERR a command of the application cannot")
         );
 
-        // The right to call it, to its keys, and to what it calls.
+        // ACLs apply to the command, its keys and the commands that it calls.
         let rules = "ACL SETUSER ada on nopass ~a ~b +take +decr +incr +select";
         assert_eq!(client.run(rules), ok());
         let mut ada = TestClient::connect(port);
@@ -183,7 +182,7 @@ fn an_embedded_node_and_a_server_form_one_cluster() {
     assert_eq!(client.run("SET a 2"), ok());
     let read = node.execute(["GET", "a"]).at(Consistency::Linearizable);
     assert_eq!(read.wait(), Ok(Reply::Bytes("2".into())));
-    // The server leads from now on, and the application goes on through it.
+    // After a transfer to the server, the embedded node forwards its writes.
     let members = node.cluster();
     let other = members.members.iter().find(|one| one.id != members.node_id);
     let other = other.unwrap().id.to_string();
@@ -244,7 +243,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         wire.run("SET k1 lost");
         assert!(wire.run("EXEC") != ok());
         assert_eq!(wire.run("GET k1"), bulk("other"));
-        // Sessions and connections are clients with numbers of their own, and either ends the other.
+        // Sessions and connections have distinct client ids, and CLIENT KILL ends a session too.
         let session = node.session();
         let session_id = session.execute(["CLIENT", "ID"]).wait().unwrap();
         let session_id = session_id.as_int().unwrap();
@@ -267,7 +266,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
             integer(1)
         );
         assert!(session.execute(["GET", "k1"]).wait().is_err());
-        // What both have under way is answered, then both end.
+        // Stopping the node closes both sessions and connections.
         let other = node.session();
         let call = other.execute(["ECHO", "last"]);
         assert_eq!(call.wait(), Ok(Reply::Bytes("last".into())));
@@ -276,7 +275,7 @@ fn an_embedded_node_serves_redis_clients_on_a_port() {
         wire.expect_close();
         assert!(redis::cmd("PING").query::<String>(&mut redis).is_err());
         assert!(other.execute(["GET", "kept"]).wait().is_err());
-        // The port is free again, and a client may end the node.
+        // The port is free again, and a client may shut the node down.
         let again = build().start().unwrap();
         again.ready().wait().unwrap();
         let mut wire = TestClient::connect(port);
@@ -312,7 +311,7 @@ fn run_example(name: &str) -> String {
     String::from_utf8_lossy(&ran.stdout).into_owned()
 }
 
-/// It kills its processes, and fails where a cent is lost.
+/// The example kills its processes, and fails if any money is lost.
 #[test]
 fn the_ledger_example_balances() {
     run_example("ledger");

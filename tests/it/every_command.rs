@@ -1,5 +1,5 @@
-//! Every name in `COMMAND LIST` is a command that is there. What acts on keys is shown by the scripts in
-//! `tests/golden`; of the others each has a line here at least, with what Redis answers.
+//! Every command in `COMMAND LIST` is implemented. The scripts in `tests/golden` cover commands on keys; every other
+//! command has at least one request here, with Redis' reply.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -105,7 +105,7 @@ fn replies_match_redis() {
             assert!(matches_pattern(&reply, expected), "{request}: {reply}");
         }
         wire.expect_close();
-        // Who waits for other nodes can be told not to.
+        // `CLIENT UNBLOCK` interrupts `WAIT`.
         let mut waiting = server.client();
         let id = waiting.run("CLIENT ID").int();
         for (reason, reply) in [
@@ -161,7 +161,7 @@ fn every_command_is_called_by_a_test() {
     let names: Vec<String> = list.elements().iter().map(Value::text).collect();
     assert!(names.len() > 200);
     for name in &names {
-        // Each container explains every subcommand.
+        // A container command's `HELP` mentions every subcommand.
         if let Some(container) = name.strip_suffix("|help") {
             let lines = wire.run(&format!("{container} HELP"));
             let lines = format_reply(&lines).to_lowercase();

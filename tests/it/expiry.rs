@@ -1,4 +1,4 @@
-//! Keys that end by themselves.
+//! Expiry of keys and hash fields.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use crate::kit::{
     Server, Value, bulk, command, eventually, field, for_each_core_count, integer, ok,
 };
 
-/// How long the keys live that are read until they are due.
+/// TTL of the keys that are read before and after they expire.
 const TTL: Duration = Duration::from_millis(1500);
 
 #[test]
@@ -22,7 +22,7 @@ fn an_expired_key_is_invisible_immediately() {
             );
         }
         let (value, ttl_ms) = (wire.run("GET brief:1"), wire.run("PTTL brief:2"));
-        // Unless the machine stood still until they were due.
+        // Skipped if the machine stalled until the keys expired.
         if started.elapsed() < TTL {
             assert_eq!(value, bulk("x"));
             assert!((1..=1500).contains(&ttl_ms.int()), "{ttl_ms:?}");
@@ -115,7 +115,7 @@ fn hash_fields_expire_individually() {
     });
 }
 
-/// Many that are due at one moment are taken out in portions.
+/// Fields that expire at the same time are removed in batches.
 #[test]
 fn a_large_hash_is_deleted_when_all_fields_expire() {
     let server = Server::start(1, &[]);

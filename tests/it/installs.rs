@@ -1,4 +1,5 @@
-//! Builds as users make them, outside the checkout: none sees its `.cargo`, and only one its `[patch]`.
+//! Builds from outside the checkout, as users run them. None sees the repository's `.cargo`, and only one sees its
+//! `[patch]`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use crate::kit::{Node, bulk, field, ok};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// What a crate that embeds a node starts with.
+/// The `main.rs` of a minimal crate that embeds a node.
 const DEPENDENT: &str = r#"
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = quorate::Node::builder().dir("data").start()?;
@@ -34,7 +35,7 @@ impl BuildDir {
         self.0.path().join(name)
     }
 
-    /// Answers the command's output.
+    /// Runs the command in this directory and returns its stdout.
     fn run(&self, command: &mut Command) -> String {
         let output = command.current_dir(self.0.path()).output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);

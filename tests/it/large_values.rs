@@ -67,7 +67,7 @@ fn a_slow_reader_gets_the_old_value_despite_later_writes() {
     });
 }
 
-/// More than one segment of the log, the second of which is not filled with zeros.
+/// The writes span two log segments, and the second is not zero-filled.
 #[test]
 fn large_writes_survive_a_kill() {
     const COUNT: usize = 240;

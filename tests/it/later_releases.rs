@@ -1,4 +1,4 @@
-//! What came with Redis 7.4, Redis 8 and Valkey 9, where a running node matters. Replies are compared in
+//! Features of Redis 7.4, Redis 8 and Valkey 9 that need a running node to test. Replies are compared in
 //! `tests/golden`.
 
 use crate::kit::{Server, Value, eventually, for_each_core_count, integer, ok};

@@ -1,4 +1,4 @@
-//! Start, stop, and what stays.
+//! Startup, shutdown, and persistence across restarts.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -244,7 +244,7 @@ fn a_configuration_file_is_read() {
         "# a comment\nmaxclients 77\ntimeout 0\nappendfsync no\n",
     )
     .unwrap();
-    // The file comes first on the command line, as Redis has it.
+    // The file is the first argument, as in Redis.
     let server = Server::start_from(&path, 1);
     let mut wire = server.client();
     assert_eq!(

@@ -1,9 +1,8 @@
-//! The server as its users meet it: the real binary, real sockets, real clients.
+//! Integration tests with the real binary, real sockets and real clients.
 //!
-//! One binary holds every test (linking is what costs). Each test starts its own servers on free
-//! ports of the loopback, in a directory of its own, and ends them by process id; `kit` does that.
-//! Most run at one core and at four shards (unpinned where the machine has fewer CPUs). Tests that
-//! take long are ignored; `scripts/test --long` runs them.
+//! All tests are in one binary, because linking dominates the build time. Each test uses `kit` to start its own servers
+//! on free loopback ports, in its own directory, and to stop them by process id. Most tests run with one core and with
+//! four shards (unpinned if the machine has fewer CPUs). Slow tests are ignored; `scripts/test --long` runs them.
 
 mod kit;
 

@@ -1,4 +1,4 @@
-//! `maxmemory`: who is refused, which keys go, and whose limit counts.
+//! `maxmemory`: which commands are rejected, which keys are evicted, and which node's limit applies.
 
 use crate::kit::{
     Cluster, Connection, Server, TestClient, Value, bulk, error, eventually, field,
@@ -13,7 +13,7 @@ fn info(wire: &mut TestClient, name: &str) -> u64 {
     found.parse().unwrap()
 }
 
-/// Limits memory to so many bytes more than are in use.
+/// Sets `maxmemory` to `bytes` above the current usage, and returns the limit.
 fn set_headroom(wire: &mut TestClient, bytes: u64, policy: &str) -> u64 {
     let limit = info(wire, "used_memory") + bytes;
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy {policy}");
@@ -21,7 +21,7 @@ fn set_headroom(wire: &mut TestClient, bytes: u64, policy: &str) -> u64 {
     limit
 }
 
-/// Sets `count` keys of 200 bytes each, from number `first` on.
+/// Sets `count` keys of 200 bytes each, numbered from `first`. Returns how many writes failed with OOM.
 fn fill(wire: &mut TestClient, first: usize, count: usize, options: &str) -> usize {
     let value = "v".repeat(200);
     let mut refused = 0;
@@ -70,7 +70,7 @@ fn allocating_commands_are_rejected_at_maxmemory() {
         assert!(refused.is_error("OOM command not allowed"), "{refused:?}");
         let read = script("return redis.call('get', KEYS[1])");
         assert_eq!(read, bulk("old"));
-        // One that has begun to write goes on.
+        // A script that has already written may continue.
         let after_write =
             script("redis.call('del', KEYS[1]) return redis.call('set', KEYS[1], 'x')");
         assert_eq!(after_write, ok());
@@ -102,7 +102,7 @@ fn lru_evicts_unused_keys() {
         let mut wire = server.client();
         let limit = set_headroom(&mut wire, 12_000_000, "allkeys-lru");
         assert_eq!(fill(&mut wire, 0, 30_000, ""), 0);
-        // The clock has seconds.
+        // The LRU clock has a resolution of one second.
         std::thread::sleep(std::time::Duration::from_millis(1100));
         let count_hot_keys = |wire: &mut TestClient| {
             let keys = (0..30_000).step_by(300);
@@ -116,14 +116,14 @@ fn lru_evicts_unused_keys() {
             next += 2500;
             assert!(next < 200_000, "nothing makes room");
         }
-        // All but a few of those that went were older.
+        // Nearly all recently read keys survive.
         let (after, evicted) = (count_hot_keys(&mut wire), info(&mut wire, "evicted_keys"));
         assert!(
             before > 90 && after * 100 >= before * 95,
             "{after} of {before}, {evicted} evicted, {next} written"
         );
         eventually("memory is within its limit", || {
-            // Each thread counts 32 kB by itself.
+            // Each thread buffers up to 32 kB of its memory accounting.
             info(&mut wire, "used_memory") <= limit + 256 * 1024
         });
     });
@@ -137,7 +137,7 @@ fn keys_without_an_expiry_stay_under_a_volatile_policy() {
     set_headroom(&mut wire, 3_000_000, "volatile-ttl");
     assert_eq!(fill(&mut wire, 10_000, 20_000, " EX 1000"), 0);
     assert!(info(&mut wire, "evicted_keys") > 1000);
-    // What may go has gone in the end: then nothing more comes in.
+    // Once all volatile keys are evicted, writes are rejected.
     assert!(fill(&mut wire, 50_000, 50_000, "") > 1000);
     let all: Vec<String> = (0..5000).map(|n| format!("EXISTS key:{n}\r\n")).collect();
     wire.send(all.concat());
@@ -181,7 +181,7 @@ fn the_smallest_limit_of_all_nodes_counts_and_replicas_stay_equal() {
     cluster.expect_equal_digests();
 }
 
-/// A key is gone, or as it was last written: never older. Also where leaders are killed while keys make room.
+/// A key is either evicted or has its latest value, never an older one, even if leaders are killed during eviction.
 #[test]
 fn eviction_resurrects_no_old_value_after_a_crash() {
     const KEYS: usize = 24_000;

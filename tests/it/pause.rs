@@ -1,4 +1,4 @@
-//! CLIENT PAUSE, SHUTDOWN and the commands that save: what waits, and what it is told.
+//! `CLIENT PAUSE`, `SHUTDOWN` and the save commands.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::kit::{
     Server, TestClient, Value, bulk, error, eventually, field, for_each_core_count, integer, ok,
 };
 
-/// For as long as a pause of a test may last that is ended by hand.
+/// A timeout for pauses that the test ends with `CLIENT UNPAUSE`.
 const LONG_PAUSE_MS: &str = "600000";
 
 fn blocked(wire: &mut TestClient) -> String {
@@ -26,7 +26,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
             control.run(&format!("CLIENT PAUSE {LONG_PAUSE_MS} WRITE")),
             ok()
         );
-        // A shorter one takes nothing back.
+        // A shorter pause does not shorten the current one.
         assert_eq!(control.run("CLIENT PAUSE 1 WRITE"), ok());
         let mut writers: Vec<TestClient> = (0..8).map(|_| server.client()).collect();
         for (number, writer) in writers.iter_mut().enumerate() {
@@ -42,7 +42,7 @@ fn a_pause_holds_back_writes_until_it_ends() {
             control.run("MGET k n"),
             Value::Array(vec![bulk("old"), Value::Nil])
         );
-        // One that goes away meanwhile leaves nothing behind.
+        // The command of a client that disconnects while paused is dropped.
         let mut disconnecting = server.client();
         disconnecting.send("INCR n\r\n");
         eventually("it waits, too", || blocked(&mut control) == "11");
@@ -147,7 +147,7 @@ fn back_to_back_save_commands_each_write_a_checkpoint() {
         wire.run("SET k v");
         let rewriting = Value::Simple("Background append only file rewriting started".into());
         assert_eq!(wire.run("BGREWRITEAOF"), rewriting);
-        // Whether it is over or not.
+        // Succeeds whether or not the rewrite has finished.
         assert_eq!(wire.run("SAVE"), ok());
         let started = wire.run("BGSAVE SCHEDULE");
         assert!(matches!(started, Value::Simple(_)), "{started:?}");

@@ -1,4 +1,4 @@
-//! Bytes in every shape: split, piled up, stalled, malformed.
+//! RESP input that is fragmented, pipelined, stalled or malformed.
 
 use std::io::Write;
 use std::time::Duration;
@@ -129,7 +129,7 @@ fn a_client_that_reads_late_gets_all_replies_in_order() {
     });
 }
 
-/// More replies than any socket's buffers hold: the server must wait, not lose or pile up.
+/// The replies exceed the socket buffers: the server must wait, and neither drop nor accumulate them.
 #[test]
 fn large_replies_wait_for_a_client_that_reads_late() {
     for_each_core_count(|server| {
@@ -203,7 +203,6 @@ fn a_pipeline_is_answered_after_a_half_close() {
     });
 }
 
-/// What a client that sends everything at once and reads nothing until it closed its half gets.
 #[test]
 fn replies_arrive_if_the_client_half_closes_before_reading() {
     for_each_core_count(|server| {
@@ -246,7 +245,7 @@ fn malformed_input_gets_redis_error_and_a_close() {
     for_each_core_count(|server| {
         for (bytes, text) in cases {
             let mut wire = server.client();
-            // What came before is answered.
+            // Requests before the malformed one get their replies.
             wire.send(b"PING\r\n");
             wire.send(command(&["SET", "before", "1"]));
             wire.try_send(bytes);
@@ -348,7 +347,7 @@ fn resp3_replies_use_resp3_types() {
         wire.run("ZADD z 1.5 m");
         assert_eq!(wire.run("ZSCORE z m"), Value::Double("1.5".into()));
         assert!(matches!(wire.run("INFO server"), Value::Verbatim(_)));
-        // Replies that were asked for before keep the shape of their time.
+        // Each pipelined reply uses the protocol version in effect for its request.
         wire.send(command(&["SET", "a", "1"]));
         wire.send(command(&["HGETALL", "h"]));
         wire.send(command(&["HELLO", "2"]));

@@ -1,5 +1,4 @@
-//! Messages between clients of one node: who hears what, in which order, and what happens to who does not
-//! listen.
+//! Pub/sub, keyspace notifications and `MONITOR` on one node: delivery, ordering and slow subscribers.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use crate::kit::{
     integer, ok,
 };
 
-/// Sends lines in one piece. Answers as many replies and messages as are expected.
+/// Sends `lines` as one pipeline, and checks the replies and messages against `expected`.
 fn exchange(wire: &mut TestClient, lines: &[&str], expected: &[&str]) {
     wire.send(lines.join("\r\n") + "\r\n");
     for line in expected {
@@ -16,7 +15,7 @@ fn exchange(wire: &mut TestClient, lines: &[&str], expected: &[&str]) {
     }
 }
 
-/// A connection that listens to these channels.
+/// Opens a connection that is subscribed to `channels`.
 fn subscribe(server: &Server, channels: &str) -> TestClient {
     let mut wire = server.client();
     wire.send(format!("SUBSCRIBE {channels}\r\n"));
@@ -66,7 +65,7 @@ fn a_resp2_subscriber_may_run_only_pubsub_commands() {
                 "[unsubscribe q :0]",
             ],
         );
-        // A pattern and a shard channel count by themselves; RESET ends it all.
+        // Shard channels are counted separately from patterns. `RESET` ends all subscriptions.
         exchange(
             &mut wire,
             &["PSUBSCRIBE a*", "SSUBSCRIBE s", "RESET", "GET x", "QUIT"],
@@ -90,7 +89,7 @@ fn resp3_pushes_are_interleaved_with_replies() {
     for_each_core_count(|server| {
         let mut wire = server.client();
         wire.run("HELLO 3");
-        // One at a time: on several cores the count comes back from them.
+        // Not pipelined: with several cores, the count arrives asynchronously.
         exchange(&mut wire, &["SUBSCRIBE a"], &[">[subscribe a :1]"]);
         exchange(
             &mut wire,
@@ -112,7 +111,7 @@ fn resp3_pushes_are_interleaved_with_replies() {
     });
 }
 
-/// What is pipelined has the effects that it has one by one.
+/// Pipelined commands have the same effects as when sent one by one.
 #[test]
 fn pipelined_subscribes_and_publishes_apply_in_order() {
     for_each_core_count(|server| {
@@ -167,15 +166,15 @@ fn a_transaction_publishes_only_on_exec() {
         ];
         let replies = ["OK", "QUEUED", "QUEUED", "QUEUED", "QUEUED"];
         exchange(&mut wire, &lines, &replies);
-        // Its own message stands behind the whole reply, and not in the midst of it.
+        // The client's own message comes after the whole `EXEC` reply, not inside it.
         assert_eq!(format_reply(&wire.reply()), "[[subscribe a :1] OK :2 v]");
         assert_eq!(format_reply(&wire.reply()), message("a", "x"));
         assert_eq!(format_reply(&other.reply()), message("a", "x"));
     });
 }
 
-/// Many listeners on all cores, several publishers with deep pipelines: each listener gets each publisher's
-/// messages in order, once for each way in which it listens.
+/// With subscribers on all cores and several pipelining publishers, each subscriber gets each publisher's messages in
+/// order, once per matching subscription.
 #[test]
 fn subscribers_receive_messages_in_publisher_order() {
     const PUBLISHERS: usize = 3;
@@ -220,7 +219,7 @@ fn subscribers_receive_messages_in_publisher_order() {
     });
 }
 
-/// Whoever hears of a write reads it, also where both came in one pipeline.
+/// A subscriber can read the publisher's earlier write, even if the two commands were pipelined.
 #[test]
 fn a_message_is_delivered_after_the_publishers_writes() {
     for_each_core_count(|server| {
@@ -238,7 +237,8 @@ fn a_message_is_delivered_after_the_publishers_writes() {
     });
 }
 
-/// One that does not read is closed at its limit; the publisher and the other listeners go on.
+/// A subscriber that does not read is disconnected at its output buffer limit; the publisher and other subscribers
+/// continue.
 #[test]
 fn a_slow_subscriber_blocks_no_other_client() {
     for_each_core_count(|server| {
@@ -270,7 +270,7 @@ fn a_slow_subscriber_blocks_no_other_client() {
         let stats = control.run("INFO stats").text();
         let closed = field(&stats, "client_output_buffer_limit_disconnections");
         assert_eq!(closed, Some("1"));
-        // A message that is larger than the limit closes whoever would get it.
+        // A message larger than the limit disconnects every recipient.
         let large = "x".repeat(2 << 20);
         control.call(&["PUBLISH", "a", &large]);
         assert!(quick.read_to_end().is_empty());
@@ -310,7 +310,7 @@ fn pubsub_info_and_client_list_report_subscriptions() {
             "{listed}"
         );
         assert!(!wire.run("CLIENT LIST TYPE normal").text().contains("sub=2"));
-        // Whoever goes, in whatever way, is not counted any more.
+        // Subscriptions end when the client disconnects or is killed.
         drop(second);
         eventually("the one that left is forgotten", || {
             format_reply(&wire.run("PUBSUB NUMSUB a")) == "[a :1]"
@@ -332,7 +332,7 @@ fn keyspace_notifications_are_published() {
         subscriber.run("PSUBSCRIBE __key*__:*");
         let mut expect = |wire: &mut TestClient, line: &str, events: &[&str]| {
             wire.run(line);
-            // Several keys are changed on several cores.
+            // Sorted, because keys on different cores notify in any order.
             let mut received: Vec<String> = subscriber
                 .replies(events.len() as i64)
                 .iter()
@@ -427,7 +427,7 @@ fn monitor_shows_other_clients_commands() {
         }
         let listed = wire.run("CLIENT LIST").text();
         assert!(listed.contains(" flags=O "), "{listed}");
-        // Once nobody does any more, nothing is shown.
+        // A monitor cannot access keys, and receives nothing after `RESET`.
         assert_eq!(
             format_reply(&monitor.run("GET a")),
             "-ERR Replica can't interact with the keyspace"
@@ -439,7 +439,7 @@ fn monitor_shows_other_clients_commands() {
     });
 }
 
-/// Leaves the monitor; lines that were on their way come before.
+/// Sends `RESET` and returns its reply, skipping monitor lines still in flight.
 fn reset_monitor(monitor: &mut TestClient) -> String {
     monitor.send("RESET\r\n");
     loop {

@@ -1,4 +1,4 @@
-//! What reads draw, match and count, and which commands the slow log keeps.
+//! Random reads, pattern matching, hit and miss counters, and the slow log.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,7 @@ use crate::kit::{
     Server, TestClient, Value, command, error, field, for_each_core_count, integer, ok,
 };
 
-/// As many of this command in one pipeline.
+/// Sends a command `count` times in one pipeline.
 fn repeat(wire: &mut TestClient, words: &str, count: usize) -> Vec<Value> {
     let words: Vec<&str> = words.split(' ').collect();
     wire.send(command(&words).repeat(count));
@@ -32,7 +32,7 @@ fn random_reads_in_one_pipeline_differ() {
             let samples = repeat(&mut wire, read, 400);
             let samples: HashSet<String> = samples.iter().map(Value::text).collect();
             assert!(samples.len() > 25, "{read}: {samples:?}");
-            // Behind a write of the same connection, and in transactions without one.
+            // The same in a read-only transaction that is pipelined after a write.
             let pipeline = [
                 &command(&["SET", "key:1", "w"])[..],
                 &command(&["MULTI"]),
@@ -101,7 +101,7 @@ fn slowlog_commands(wire: &mut TestClient) -> Vec<String> {
 fn the_slow_log_misses_nothing() {
     for_each_core_count(|server| {
         let mut wire = server.client();
-        // Nothing that follows adds or finds 100,000 members within a millisecond.
+        // Adding or looking up 100,000 members always takes more than a millisecond.
         wire.run("CONFIG SET slowlog-log-slower-than 1000");
         let members: Vec<String> = (0..100_000).map(|number| format!("m:{number}")).collect();
         let with = |words: &[&str]| {
@@ -124,13 +124,13 @@ fn the_slow_log_misses_nothing() {
         let names = slowlog_commands(&mut wire);
         let counts = ["sadd", "smismember", "spop"].map(|name| count(&names, name));
         assert_eq!(counts, [3, 3, 1]);
-        // A transaction's commands are there by themselves.
+        // A transaction's commands are logged individually.
         wire.send([&command(&["MULTI"])[..], &add, &command(&["EXEC"])].concat());
         wire.replies(3);
         let names = slowlog_commands(&mut wire);
         assert_eq!(count(&names, "sadd"), 4, "{names:?}");
         assert!(!names.iter().any(|name| name.contains("exec")), "{names:?}");
-        // Everything is slow where the threshold says so, and no secret is kept.
+        // Threshold 0 logs every command, but no secrets.
         wire.run("CONFIG SET slowlog-log-slower-than 0");
         wire.run("SLOWLOG RESET");
         repeat(&mut wire, "GET nothing", 20);

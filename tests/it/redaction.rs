@@ -92,7 +92,7 @@ fn a_running_node_shows_no_secret() {
     ] {
         eventually(&line, || node.output().contains(&line));
     }
-    // A URL in the place of the host. The slow log has arguments as they were sent.
+    // Passes a URL as the host. The slow log is disabled first, because it records arguments verbatim.
     assert_eq!(
         connection.run("CONFIG SET slowlog-log-slower-than -1"),
         ok()

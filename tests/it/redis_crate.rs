@@ -1,4 +1,4 @@
-//! What the examples of the `redis` crate show, by a socket and in process: the same code does for both.
+//! Typical uses of the `redis` crate. The same code runs over a socket and in process.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use redis::{ConnectionLike, RedisResult, ValueType};
 use crate::embedded::register;
 use crate::kit::free_port;
 
-/// A pipeline, a scan, settings, and two ways to a transaction.
+/// Settings, a pipeline, a scan, a transaction and a script.
 fn basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::Commands;
 
@@ -53,7 +53,7 @@ fn basics(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-/// Commands whose replies have their types already.
+/// The crate's typed command API.
 fn typed(con: &mut impl ConnectionLike) -> RedisResult<()> {
     use redis::TypedCommands;
 
@@ -134,7 +134,7 @@ fn users(con: &mut impl ConnectionLike) -> RedisResult<()> {
     Ok(())
 }
 
-/// From several tasks at a time, and a scan as a stream.
+/// Concurrent async tasks, and a scan as a stream.
 async fn tasks<C>(cons: Vec<C>) -> RedisResult<()>
 where
     C: redis::AsyncCommands + Send + 'static,
@@ -181,7 +181,7 @@ fn programs_of_the_redis_crate_run_in_process() {
     node.ready().wait().unwrap();
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}/")).unwrap();
     run_all(&mut client.get_connection().unwrap()).unwrap();
-    // The line that changes.
+    // Only the connection differs.
     run_all(&mut node.session()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()

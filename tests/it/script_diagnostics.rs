@@ -2,7 +2,7 @@
 
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, format_reply, ok};
 
-/// The next line without its time, and with `client` for an address.
+/// The next monitor line, without its timestamp and with `client` instead of the address.
 fn monitored(monitor: &mut TestClient) -> String {
     let line = monitor.reply().text();
     let (source, command) = line.split_once("] ").unwrap();
@@ -92,7 +92,7 @@ fn slowlog_at_threshold_0_has_every_command_as_typed() {
             wire.run(line);
             expected.push(format!("[{line}]"));
         }
-        // `EXEC` has no entry, as in Redis; a script's follows those of its calls.
+        // `EXEC` has no entry, as in Redis. A script's entry follows those of its calls.
         let script = "EVAL redis.call('Incr','n');redis.call('ping') 0";
         for line in ["MULTI", "hSetNX h f v", script, "EXEC"] {
             wire.run(line);

@@ -1,4 +1,4 @@
-//! The work and memory limits of scripts: settings of the whole cluster, and no harm to it.
+//! The work and memory limits of scripts are cluster-wide settings, and reaching them does not disrupt the cluster.
 
 use std::time::Duration;
 
@@ -66,7 +66,8 @@ fn the_limits_are_settings_and_a_replay_stops_where_the_script_did() {
     assert_eq!(connect(&server).run("MGET count grown"), before);
 }
 
-/// Beyond the limits that cluster version 1 has. There are three `variants` to delete the jobs.
+/// Runs scripts that exceed the limits of cluster version 1. Uses the first `variants` of three scripts that delete the
+/// jobs.
 fn large_scripts_finish(jobs: usize, variants: usize, json_bytes: usize, args: &[&str]) {
     let server = Server::start(4, &[&["--durability", "low"], args].concat());
     let mut wire = connect(&server);
@@ -114,7 +115,7 @@ fn a_million_jobs_are_drained_and_50_mb_of_json_decoded() {
     large_scripts_finish(1_000_000, 3, 50_000_000, &["--script-max-memory", "2gb"]);
 }
 
-/// Work that keeps a node busy for `seconds`, as this machine runs now.
+/// Measures how many work units keep a node busy for `seconds` on this machine.
 fn work_for(cluster: &Cluster, seconds: u64) -> u64 {
     let (work, mut wire) = (500_000_000, cluster.connect(0));
     assert_eq!(
@@ -155,7 +156,7 @@ fn an_endless_script_causes_no_election_and_no_error() {
         let clients = [0, 1, 2].map(|node| {
             let mut wire = cluster.connect(node);
             scope.spawn(move || {
-                // Writes and reads go on from before the script until after it.
+                // Writes and reads continue from before the script until after it.
                 let mut writes = 0;
                 while wire.run("GET runs") == Value::Nil {
                     writes += 1;

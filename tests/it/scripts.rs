@@ -1,11 +1,10 @@
-//! Scripts: kept by every shard and every node, one point in time for everybody, and what a setting says
-//! of keys that they do not name.
+//! Scripts: caching on every shard and node, atomicity, and the `script-undeclared-keys` setting.
 
 use crate::kit::{
     Cluster, Connection, Server, Value, bulk, eventually, for_each_core_count, integer, ok,
 };
 
-/// Adds to a key that it names, and to one that it does not.
+/// Increments a declared key and an undeclared one.
 const ADD_TWICE: &str = "redis.call('incr','other:'..KEYS[1]) return redis.call('incr',KEYS[1])";
 
 fn eval(wire: &mut Connection, script: &str, keys: &[&str]) -> Value {
@@ -65,7 +64,7 @@ fn a_script_is_found_by_its_digest_after_a_restart_and_in_transactions() {
         let mut wire = connect(&server);
         let loaded = wire.call(&["SCRIPT", "LOAD", "return {KEYS[1],ARGV[1]}"]);
         let loaded = loaded.unwrap().text();
-        // What a read brings is kept, too.
+        // Scripts run by `EVAL_RO` are cached too.
         let read = "return redis.call('get',KEYS[1])";
         assert_eq!(wire.call(&["EVAL_RO", read, "1", "k"]).unwrap(), Value::Nil);
         let read = wire.call(&["SCRIPT", "LOAD", read]).unwrap().text();

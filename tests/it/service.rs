@@ -1,4 +1,4 @@
-//! The process and its settings, as those who run Redis know them.
+//! Running as a service, as Redis does: configuration files, daemonizing and systemd.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 
 use crate::kit::{Node, TEST_TIMEOUT, TestClient, Value, bulk, eventually, free_port, ok, program};
 
-/// What the stock files of Redis 2.8 to 7.2 say that is not as here, or has another name, behind a
-/// byte order mark.
+/// Directives from the stock configuration files of Redis 2.8 to 7.2 that differ or are named differently in quorate.
+/// Starts with a byte order mark.
 const STOCK_CONFIG: &str = "\u{feff}tcp-backlog 511
 save 900 1
 slave-serve-stale-data yes
@@ -30,7 +30,7 @@ fn run(args: &[&str]) -> Output {
     Command::new(program()).args(args).output().unwrap()
 }
 
-/// Kills what a test left in the background.
+/// When dropped, kills the daemon named by this pid file.
 struct DaemonGuard<'p>(&'p Path);
 
 impl DaemonGuard<'_> {
@@ -42,7 +42,7 @@ impl DaemonGuard<'_> {
 impl Drop for DaemonGuard<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id() {
-            // SAFETY: no memory is involved; the file goes with the process that it names.
+            // SAFETY: no memory is involved; the process removes its pid file when it exits.
             unsafe { libc::kill(id, libc::SIGKILL) };
         }
     }
@@ -70,7 +70,7 @@ fn a_stock_file_starts_a_daemon() {
         "--save",
         "900 1",
     ]);
-    // It serves when the command ends.
+    // The daemon is ready once the parent process exits.
     assert!(started.status.success(), "{started:?}");
     let id = daemon.id().expect("a process id");
     // SAFETY: a plain call.
@@ -82,7 +82,7 @@ fn a_stock_file_starts_a_daemon() {
     let mut wire = TestClient::connect(port);
     assert_eq!(wire.run("SET a 1"), ok());
 
-    // Commands go by their new names alone.
+    // Renamed commands are available only under their new names.
     assert!(matches!(wire.run("FLUSHALL"), Value::Error(_)));
     assert!(matches!(wire.run("CONFIG GET port"), Value::Error(_)));
     let reply = wire.run("SETTINGS GET appendonly");
@@ -91,7 +91,7 @@ fn a_stock_file_starts_a_daemon() {
     assert_eq!(known.elements()[..2], [Value::Nil, Value::Nil]);
     assert_eq!(known.elements()[2].elements()[0], bulk("config"));
 
-    // Nobody is told a secret, nor that a setting was changed which was not.
+    // No reply reveals a secret, or claims success for a setting that was not changed.
     let output = format!(
         "{:?} {:?} {:?}",
         wire.run("SETTINGS GET *"),
@@ -122,7 +122,7 @@ fn systemd_is_notified_of_readiness_and_shutdown() {
         let length = socket.recv(&mut text).expect("word of the node");
         String::from_utf8_lossy(&text[..length]).into_owned()
     };
-    // Who is supervised stays where it is, as Redis.
+    // As in Redis, a supervised process does not daemonize.
     let args = ["--supervised", "auto", "--daemonize", "yes"];
     let node = Node::start_prepared(program(), &dir.path().join("data"), &args, |command| {
         command.env("NOTIFY_SOCKET", &path);
@@ -159,7 +159,7 @@ fn all_config_errors_are_reported_together() {
         "{stderr}"
     );
 
-    // Also what is found out in the background.
+    // Errors that occur after daemonizing are reported too.
     let port = free_port().to_string();
     let refused = run(&[
         "--port",

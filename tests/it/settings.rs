@@ -1,4 +1,4 @@
-//! CONFIG, INFO, COMMAND, WAIT: what operators and clients ask about.
+//! `CONFIG`, `INFO`, `COMMAND`, `WAIT` and other server-level commands.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn config_set_applies_at_runtime() {
         let all = other.run("CONFIG GET timeout maxclients");
         assert_eq!(all.elements().len(), 4);
         assert!(all.elements().contains(&bulk("100")) && all.elements().contains(&bulk("500")));
-        // One wrong value: none is taken.
+        // If one value is invalid, none is applied.
         let refused = wire.run("CONFIG SET timeout 7 maxclients nonsense");
         assert!(matches!(refused, Value::Error(_)));
         assert_eq!(
@@ -65,7 +65,7 @@ fn wait_and_waitaof_work_on_a_single_node() {
         let mut wire = server.client();
         wire.run("SET a 1");
         assert_eq!(wire.run("WAIT 0 100"), integer(0));
-        // Nobody else is there to wait for.
+        // There are no replicas, so this times out.
         assert_eq!(wire.run("WAIT 1 150"), integer(0));
         assert_eq!(
             wire.run("WAITAOF 1 0 5000"),
@@ -254,7 +254,7 @@ fn encoding_limits_change_in_log_order_for_all_clients() {
             let name = bulk("hash-max-listpack-entries");
             Value::Array(vec![name, bulk(limit)])
         };
-        // In one piece: each command sees what stands before it.
+        // Pipelined: each command sees the effects of those before it.
         for line in [
             "HSET before a 1 b 2",
             "CONFIG SET hash-max-ziplist-entries 1",
@@ -318,7 +318,7 @@ fn cluster_settings_survive_a_restart_but_flags_win_on_a_standalone_node() {
         assert_eq!(wire.run("CONFIG SET hash-max-listpack-entries 5"), ok());
         server.stop(libc::SIGTERM);
         server.launch();
-        // From the checkpoint, from the log behind it, and from the command line.
+        // From the checkpoint, from the log after it, and from the command line.
         assert_eq!(setting(&server, "set-max-intset-entries"), "9");
         assert_eq!(setting(&server, "zset-max-listpack-entries"), "8");
         assert_eq!(setting(&server, "hash-max-listpack-entries"), "4");

@@ -1,4 +1,5 @@
-//! What runs on several shards at once: commands in pieces, and confined scripts.
+//! Work that runs on several shards in parallel: multi-key commands split into per-shard pieces, and single-slot
+//! scripts.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
@@ -9,11 +10,11 @@ use crate::kit::{
     format_reply, integer, ok,
 };
 
-/// On at least three of four shards.
+/// These keys cover at least three of four shards.
 const KEYS: [&str; 6] = ["a", "b", "x", "d", "e", "f"];
 
-/// A writer gives all keys the same rising number. Whoever reads them one after the other never sees it fall, and
-/// `MGET` sees them equal.
+/// A writer sets all keys to the same increasing number. Successive `GET`s must never see it decrease, and `MGET` must
+/// see equal values.
 fn expect_atomic(mut writer: Connection, readers: impl Fn() -> Connection) {
     let write = |number: usize| match number % 2 {
         0 => vec![format!(
@@ -191,7 +192,7 @@ fn notifications_list_the_keys_of_a_command_in_order() {
 fn a_single_slot_script_blocks_only_its_own_shard() {
     const SCRIPT: &str = "while ARGV[1] do end return redis.call('incr', KEYS[1])";
     let server = Server::start(3, &[]);
-    // Some are on the core that the script does not occupy.
+    // Enough connections that some are on a core that the script does not occupy.
     let mut wires: Vec<_> = (0..24).map(|_| server.client()).collect();
     for wire in &mut wires {
         assert!(wire.call(&["EVAL", SCRIPT, "1", "b"]).int() > 0);
@@ -230,7 +231,7 @@ fn a_pipelined_evalsha_ro_finds_the_script_that_eval_ro_cached() {
     }
 }
 
-/// With loans, each of these commands would cost two messages for every shard but one.
+/// If keys were lent between shards, each command would cost two messages for every shard but one.
 #[test]
 fn cross_shard_writes_cost_messages_per_batch_not_per_command() {
     const COMMANDS: i64 = 2000;

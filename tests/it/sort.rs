@@ -1,8 +1,8 @@
-//! SORT with patterns: its keys lie on any shard, and it is one point in time for everybody.
+//! `SORT` with `BY` and `GET` patterns, which read keys of any shard atomically.
 
 use crate::kit::{Server, TestClient, Value, bulk, for_each_core_count, integer, ok};
 
-/// Elements whose weights and names lie all over the shards.
+/// The list's length. The elements' weights and names are spread over all shards.
 const ELEMENTS: i64 = 40;
 
 fn fill(server: &Server) {
@@ -33,7 +33,7 @@ fn sort_patterns_read_keys_of_every_shard() {
             assert_eq!(wire.run(&line), integer(ELEMENTS));
             assert_eq!(wire.run(&format!("LRANGE {destination} 0 -1")), sorted);
         }
-        // In a transaction, which is refused where a key that SORT stored was watched.
+        // Works in a transaction, and `STORE` invalidates other clients' watches on the destination.
         let mut other = server.client();
         assert_eq!(wire.run("WATCH a"), ok());
         wire.run("MULTI");

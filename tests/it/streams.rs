@@ -19,7 +19,7 @@ fn connect(server: &Server) -> Connection {
     Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
-/// What [`FILL`] leaves.
+/// Checks the state that [`FILL`] creates.
 fn expect_filled(client: &mut Connection) {
     assert_eq!(client.run(FILL[1]), bulk("9999999999999-1"));
     assert_eq!(client.run(FILL[2]), bulk("9999999999999-2"));

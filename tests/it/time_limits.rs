@@ -23,7 +23,7 @@ fn a_timeout_that_overflows_is_refused() {
     }
     let mut other = server.client();
     other.run("PING");
-    // 2^61 seconds are 0 ms in 64 bits.
+    // 2^61 seconds wrap around to 0 ms in 64 bits.
     for age in [MAX_TIME, "2305843009213693952"] {
         assert_eq!(wire.run(&format!("CLIENT KILL MAXAGE {age}")), integer(0));
     }

@@ -1,4 +1,4 @@
-//! Connections that are encrypted: as good as others, and none of a core's time for their handshakes.
+//! TLS connections behave like plain ones, and their handshakes run off the cores.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use crate::kit::{
     run_to_exit, thread_times,
 };
 
-/// A server that listens without TLS as well, and its port with it.
+/// Starts a server with both a plain and a TLS listener. Returns it with the TLS port.
 fn start(cores: usize, certificates: &Certificates, extra_args: &[&str]) -> (Server, u16) {
     let port = free_port();
     let mut args = certificates.arguments(port);
@@ -37,7 +37,7 @@ fn commands_work_over_tls() {
                 Some("$60000")
             );
             assert_eq!(connection.line().as_deref(), Some(&long[..]));
-            // Many replies at once, more than what is sealed in one go.
+            // More pipelined replies than are encrypted in one pass.
             let many = vec![format!("GET a:{number}"); 40].join("\r\n");
             assert_eq!(connection.run(&many).as_deref(), Some("$60000"));
             for _ in 1..80 {
@@ -46,7 +46,7 @@ fn commands_work_over_tls() {
         }
         assert_eq!(connections[0].run("SUBSCRIBE news").as_deref(), Some("*3"));
         (0..5).for_each(|_| drop(connections[0].line()));
-        // One connection for both: the server may not have seen a dropped one close yet.
+        // Reuses one connection for `PUBLISH` and `CLIENT KILL`: the server might still count a dropped one.
         let mut plain = server.client();
         plain.run("PUBLISH news today");
         assert_eq!(connections[0].line().as_deref(), Some("*3"));
@@ -61,7 +61,7 @@ fn commands_work_over_tls() {
 fn handshakes_run_off_the_core_threads() {
     let certificates = Certificates::new();
     let (certificate, key) = (certificates.path("slow.pem"), certificates.path("slow.key"));
-    // To sign with such a key takes a millisecond.
+    // Signing with an RSA-3072 key takes about a millisecond.
     let extensions = [
         "subjectAltName=IP:127.0.0.1",
         "basicConstraints=critical,CA:FALSE",
@@ -90,12 +90,12 @@ fn handshakes_run_off_the_core_threads() {
     let before = thread_times(server.pid());
     let started = std::time::Instant::now();
     for _ in 0..100 {
-        // One that knows nothing of the others: no ticket makes it short.
+        // A new client configuration each time prevents session resumption.
         let mut connection = TlsConnection::connect(&certificates.client(), port);
         assert_eq!(connection.run("PING").as_deref(), Some("+PONG"));
     }
     let after = thread_times(server.pid());
-    // Timers take CPU too, the more the longer it lasts: subtract an idle period of equal length.
+    // Timers also use CPU time, so subtract an idle period of equal length.
     std::thread::sleep(started.elapsed());
     let idle = thread_times(server.pid());
     let cpu_ns = |is_selected: &dyn Fn(&str) -> bool| -> u64 {
@@ -151,7 +151,7 @@ fn certificates_reload_without_dropping_connections() {
 fn plaintext_and_missing_client_certificates_are_rejected() {
     let certificates = Certificates::new();
     let (server, port) = start(1, &certificates, &[]);
-    // In the clear: an alert, and the end.
+    // Plaintext gets a TLS alert, and the connection closes.
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
     socket
         .set_read_timeout(Some(TEST_TIMEOUT))

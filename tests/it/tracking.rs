@@ -1,4 +1,4 @@
-//! Client-side caches: who has read what hears of its changes, on any number of cores and on any node.
+//! Client-side caching: invalidation messages, with any number of cores and across nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,9 +12,11 @@ fn open(server: &Server) -> Connection {
     Connection::open(server.port(), TEST_TIMEOUT).unwrap()
 }
 
-/// Plays steps: `who request => who hears this | ..`, in order for each of them. Who has a large letter speaks
-/// RESP3. `#who` is a client's id, `;` stands between requests that are sent in one piece. What is heard besides
-/// shows in the next step of who hears it; `*` stands for anything.
+/// Runs a scenario with one step per line: `client request => client expected | client expected ..`.
+///
+/// Each client must receive its expected values in order; an unexpected message fails that client's next step. Clients
+/// with uppercase names use RESP3. `#client` stands for a client's id, `;` separates pipelined requests, and `*`
+/// matches anything.
 fn run_scenario(server: &Server, steps: &str) {
     let mut clients: BTreeMap<&str, Connection> = BTreeMap::new();
     let mut ids: Vec<(String, String)> = Vec::new();
@@ -83,7 +85,6 @@ fn a_tracked_key_is_invalidated_once() {
     });
 }
 
-/// Each command of a script counts, also with keys that it does not name.
 #[test]
 fn keys_of_eventual_databases_are_tracked() {
     for_each_core_count(|mut server| {
@@ -180,7 +181,7 @@ fn redirect_sends_invalidations_to_another_connection() {
     });
 }
 
-/// A connection that waits for a key, or for other nodes, is told at once.
+/// A connection that is blocked in `BLPOP` or `WAIT` gets invalidations immediately.
 #[test]
 fn a_blocked_client_receives_invalidations() {
     for_each_core_count(|server| {
@@ -225,7 +226,7 @@ fn keys_evicted_from_the_tracking_table_are_invalidated() {
     });
 }
 
-/// A client that keeps what it reads.
+/// A client that caches the values it reads.
 struct Cache {
     connection: Connection,
     entries: BTreeMap<String, String>,
@@ -242,7 +243,7 @@ impl Cache {
         }
     }
 
-    /// The next reply. What is invalidated before it is kept no longer.
+    /// Returns the next reply, after applying the invalidations that precede it.
     fn reply(&mut self) -> Value {
         loop {
             let value = self.connection.reply().expect("a reply");
@@ -259,13 +260,13 @@ impl Cache {
         }
     }
 
-    /// Takes what has come.
+    /// Applies pending invalidations.
     fn poll(&mut self) {
         self.connection.send(b"PING\r\n").unwrap();
         self.reply();
     }
 
-    /// Keeps what a request answers of these keys.
+    /// Reads the next reply and caches it as the values of `keys`.
     fn cache_reply(&mut self, keys: &[&str]) {
         let reply = self.reply();
         let values = match &reply {
@@ -284,7 +285,7 @@ impl Cache {
         self.cache_reply(keys);
     }
 
-    /// Reads in one piece, in all the ways that there are.
+    /// Sends a random pipeline of `GET`s, `MGET`s and scripts, and caches the results.
     fn read_some(&mut self, seed: &mut SeededRng) {
         let (mut requests, mut read) = (Vec::new(), Vec::new());
         for _ in 0..=seed.below(12) {
@@ -315,7 +316,7 @@ impl Cache {
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
-/// Changes keys in all the ways that there are.
+/// Runs one random write command.
 fn change_some(connection: &mut Connection, seed: &mut SeededRng) {
     let [one, other] = [*seed.pick(&KEYS), *seed.pick(&KEYS)];
     let value = seed.next();
@@ -333,7 +334,7 @@ fn change_some(connection: &mut Connection, seed: &mut SeededRng) {
     connection.run(&request);
 }
 
-/// Clients read and keep, others change; then, what is kept is what is there.
+/// Runs caching readers against concurrent writers, then checks that every cache matches the server.
 fn expect_no_stale_values(
     connect: &(dyn Fn(usize) -> Connection + Sync),
     nodes: usize,
@@ -391,7 +392,7 @@ fn no_cache_keeps_a_stale_value() {
 fn writes_on_any_node_invalidate_caches_on_all() {
     let mut cluster = Cluster::of_three(&["--durability", "low"]);
     expect_no_stale_values(&|node| cluster.connect(node), 3, &["", "", "", "BCAST"]);
-    // Who hears no leader any more is told before anything has changed.
+    // A node that loses contact with the leader invalidates all caches, before any key changes.
     let isolated = cluster.follower();
     let mut cache = Cache::new(cluster.connect(isolated), "");
     cache.read("GET quiet", &["quiet"]);
@@ -402,7 +403,7 @@ fn writes_on_any_node_invalidate_caches_on_all() {
     assert_eq!(format_reply(&message), ">[invalidate nil]");
 }
 
-/// A node that was away gets all keys at once: what its clients have read is old.
+/// Installing a checkpoint replaces all keys of a lagging node, so its clients' caches are stale.
 #[test]
 fn installing_a_checkpoint_invalidates_caches() {
     let mut cluster = Cluster::of_three(&SMALL_LOG);

@@ -23,7 +23,7 @@ fn a_transaction_spans_all_shards() {
         }
         assert_eq!(wire.run("MGET sum:1 sum:2 sum:63"), queued());
         assert_eq!(wire.run("PING"), queued());
-        // Nothing of it is to be seen before.
+        // No queued write is visible before `EXEC`.
         assert_eq!(server.client().run("EXISTS sum:1 sum:2"), integer(0));
         let Value::Array(replies) = wire.run("EXEC") else {
             panic!("no replies");
@@ -58,7 +58,7 @@ fn transaction_errors_match_redis() {
         assert_eq!(wire.run("SET a 1"), queued());
         assert_eq!(wire.run("DISCARD"), ok());
         assert_eq!(wire.run("EXISTS a"), integer(0));
-        // An error while queueing aborts it all.
+        // An error while queueing aborts the transaction.
         assert_eq!(wire.run("MULTI"), ok());
         assert_eq!(wire.run("SET a 1"), queued());
         assert!(matches!(wire.run("NOSUCH"), Value::Error(_)));
@@ -67,7 +67,7 @@ fn transaction_errors_match_redis() {
             error("EXECABORT Transaction discarded because of previous errors.")
         );
         assert_eq!(wire.run("EXISTS a"), integer(0));
-        // An error while running is that command's own.
+        // An error during `EXEC` affects only that command.
         wire.run("MULTI");
         wire.run("SET a text");
         wire.run("INCR a");
@@ -105,7 +105,7 @@ fn node_local_commands_run_at_exec_in_order() {
             }
         };
         wire.run("SET here 0");
-        // None of it after DISCARD, a refused command, or for a watched key.
+        // None runs after `DISCARD`, a rejected command, or a change to a watched key.
         queue(&mut wire, &local_commands);
         assert_eq!(wire.run("DISCARD"), ok());
         untouched(&mut wire);
@@ -118,7 +118,7 @@ fn node_local_commands_run_at_exec_in_order() {
         queue(&mut wire, &local_commands);
         assert_eq!(wire.run("EXEC"), Value::Nil);
         untouched(&mut wire);
-        // All of it, each in its place, and nothing behind EXEC before.
+        // All run in order, and before any request that is pipelined after `EXEC`.
         queue(
             &mut wire,
             &[
@@ -156,19 +156,19 @@ fn node_local_commands_run_at_exec_in_order() {
         assert_eq!(wire.reply(), bulk("me"));
         let timeout = wire.run("CONFIG GET timeout");
         assert_eq!(timeout.elements()[1], bulk("77"));
-        // A client that says no more is still answered.
+        // A half-closed client still gets its replies.
         let mut half_closed = server.client();
         half_closed.send("MULTI\r\nINCR here\r\nINFO keyspace\r\nEXEC\r\n");
         half_closed.shutdown_write();
         assert_eq!(half_closed.replies(3)[2], queued());
         assert_eq!(half_closed.reply().elements().len(), 2);
         half_closed.expect_close();
-        // More of them than replies may wait at a time.
+        // More commands than the limit on pending replies.
         wire.run("MULTI");
         wire.send("SLOWLOG LEN\r\n".repeat(70_000));
         wire.replies(70_000);
         assert_eq!(wire.run("EXEC").elements().len(), 70_000);
-        // What would tear the reply, and what has a level of its own.
+        // Rejected, among others: commands that would break up the `EXEC` reply, or that set their own durability.
         for refused in ["CLIENT REPLY OFF", "WITH DURABILITY low SET a b", "SAVE"] {
             wire.run("MULTI");
             let text = "ERR Command not allowed inside a transaction";
@@ -196,19 +196,19 @@ fn changing_a_watched_key_aborts_the_transaction() {
             two.run(&format!("SET {key} two"));
             assert_eq!(attempt(&mut one), Value::Nil);
             assert_eq!(one.run(&format!("GET {key}")), bulk("two"));
-            // The watch is gone now.
+            // `EXEC` has cleared the watch.
             assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
-            // Touched in vain: no change.
+            // Reads and no-op writes are not changes.
             one.run(&format!("WATCH {key}"));
             two.run(&format!("GET {key}"));
             two.run("DEL nosuch");
             assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
-            // Let go of.
+            // `UNWATCH` discards the change.
             one.run(&format!("WATCH {key}"));
             two.run(&format!("SET {key} two"));
             one.run("UNWATCH");
             assert_eq!(attempt(&mut one), Value::Array(vec![ok(), ok()]));
-            // Deleted, and made anew with the same value.
+            // Deleted, and recreated with the same value.
             one.run(&format!("WATCH {key}"));
             two.run(&format!("DEL {key}"));
             two.run(&format!("SET {key} one"));
@@ -222,7 +222,7 @@ fn changing_a_watched_key_aborts_the_transaction() {
             one.run(&format!("SET {key} self"));
             assert_eq!(attempt(&mut one), Value::Nil);
         }
-        // All at once.
+        // Flushed.
         one.run("WATCH w:1");
         two.run("FLUSHALL");
         one.run("MULTI");
@@ -245,7 +245,7 @@ fn expiry_of_a_watched_key_aborts_the_transaction() {
         wire.run("MULTI");
         wire.run("SET mark x");
         assert_eq!(wire.run("EXEC"), Value::Nil);
-        // One that was past due when it was watched is absent, then and now.
+        // A key that had already expired when it was watched has not changed.
         wire.run("WATCH brief");
         wire.run("MULTI");
         wire.run("SET mark x");
@@ -253,8 +253,8 @@ fn expiry_of_a_watched_key_aborts_the_transaction() {
     });
 }
 
-/// Many connections move money between accounts on all shards, optimistically (WATCH) and in one
-/// go (MULTI); readers see the same sum at all times.
+/// Many connections transfer money between accounts on all shards, with and without `WATCH`. Readers always see the
+/// same sum.
 #[test]
 fn concurrent_transfers_preserve_the_total() {
     const ACCOUNTS: usize = 16;
@@ -316,7 +316,7 @@ fn move_money(server: &Server, worker: usize, times: usize, accounts: usize) {
     }
 }
 
-/// What another client sends between WATCH and EXEC, and whether it changes the key.
+/// Commands that another client sends between `WATCH` and `EXEC`, and whether each changes the key.
 const INTERLEAVED_WRITES: &[(&str, bool)] = &[
     ("GETEX k PERSIST", false),
     ("PERSIST k", false),
@@ -333,7 +333,7 @@ fn a_no_op_write_does_not_abort_a_watch() {
     for_each_core_count(|server| {
         let (mut wire, mut other) = (server.client(), server.client());
         for (words, changes) in INTERLEAVED_WRITES {
-            // The same change in both databases at once: to exchange them is a change, too.
+            // Gives the key the same value and version in both databases: `SWAPDB` must still count as a change.
             for line in [
                 "MULTI", "SELECT 1", "SET k v", "SELECT 0", "SET k v", "EXEC",
             ] {
@@ -348,8 +348,7 @@ fn a_no_op_write_does_not_abort_a_watch() {
     });
 }
 
-/// Where EXEC is refused, a SELECT before it did nothing: what follows in the pipeline goes where the
-/// connection was.
+/// If `EXEC` aborts, a queued `SELECT` has no effect: later pipelined requests use the previous database.
 #[test]
 fn an_aborted_transaction_selects_no_database() {
     for_each_core_count(|server| {
@@ -410,7 +409,7 @@ fn multi_key_commands_over_shards() {
     });
 }
 
-/// Registers written in pairs on different shards by one command are never seen apart.
+/// `MGET` never sees part of an `MSET` across shards.
 #[test]
 fn a_cross_shard_read_sees_a_consistent_snapshot() {
     for_each_core_count(|server| {

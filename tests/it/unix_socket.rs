@@ -1,4 +1,4 @@
-//! The Unix socket: who may use it, and what is left of it.
+//! The Unix socket: permissions, cleanup and invalid paths.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -7,7 +7,6 @@ use std::os::unix::net::{UnixListener, UnixStream};
 
 use crate::kit::{CORES, Server, TEST_TIMEOUT, free_port, ok, run_to_exit};
 
-/// A connection by the socket.
 struct UnixClient(BufReader<UnixStream>);
 
 impl UnixClient {
@@ -19,7 +18,7 @@ impl UnixClient {
         UnixClient(BufReader::new(stream))
     }
 
-    /// The first line of the reply.
+    /// Sends an inline command and returns the first line of the reply.
     fn query(&mut self, request: &str) -> String {
         let sent = self
             .0
@@ -36,7 +35,7 @@ impl UnixClient {
 fn clients_connect_over_the_unix_socket() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("quorate.sock").display().to_string();
-    // What an older server left there is no obstacle.
+    // A stale socket file from an earlier server is replaced.
     drop(UnixListener::bind(&path).expect("a socket"));
     for cores in CORES {
         let mut server = Server::start(cores, &["--unixsocket", &path, "--unixsocketperm", "700"]);

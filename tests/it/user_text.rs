@@ -1,4 +1,4 @@
-//! Users' text makes no lines or fields of its own in any output.
+//! User-supplied text cannot inject lines or fields into any output.
 
 use std::io::BufRead;
 use std::process::Command;
@@ -6,12 +6,12 @@ use std::process::Command;
 use crate::http::{self, HttpResponse};
 use crate::kit::{Server, Value, bulk, eventually, ok, program};
 
-/// What some reader takes for the end of a line.
+/// Sequences that some parsers treat as a line break.
 const BREAKS: [&str; 8] = [
     "\r\n", "\n", "\r", "\x0b", "\x0c", "\x1c", "\u{85}", "\u{2028}",
 ];
 
-/// Text that tries to begin a line after each of `breaks`.
+/// Text that tries to start a new line after each of `breaks`.
 fn forgery(breaks: &[&str]) -> String {
     breaks
         .iter()

@@ -1,4 +1,4 @@
-//! The checkers.
+//! Checks recorded histories for linearizability and strict serializability.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::history::{Event, Kind, check, to_json_lines};
 use crate::pipelines;
 use crate::record::{History, KeyOp, KeyRequest, Popped, StreamDelivery};
 
-/// One key: a text, or a queue as the text of its elements.
+/// The model of one key: a string, or a queue represented by its concatenated elements.
 #[derive(Clone, Debug)]
 struct KeyModel;
 
@@ -112,11 +112,11 @@ fn key_is_linearizable(key: u64, ops: &[&KeyRequest]) -> Result<(), String> {
     }
 }
 
-/// Whether every key is linearizable.
+/// Checks that every key is linearizable.
 pub fn single_keys(ops: &[KeyRequest]) -> Result<(), String> {
     let mut keys: BTreeMap<u64, Vec<&KeyRequest>> = BTreeMap::new();
     for one in ops {
-        // A read that brought nothing says nothing.
+        // A read without a reply constrains nothing.
         if one.ended != u64::MAX || !matches!(one.op, KeyOp::Get(_)) {
             keys.entry(one.key).or_default().push(one);
         }
@@ -138,7 +138,7 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
     let report = check(events, workload);
     match report.valid {
         Valid::True => Ok(()),
-        // Nothing was done at all.
+        // No transaction succeeded, so there is nothing to check.
         Valid::Unknown if events.iter().all(|one| one.kind != Kind::Ok) => Ok(()),
         _ => Err(format!(
             "not strictly serializable: {:?} {:?}\n{}",
@@ -149,7 +149,7 @@ fn serializable(events: &[Event], workload: Workload) -> Result<(), String> {
     }
 }
 
-/// Whether each entry of a stream went to one consumer of its group, and none came back that was acknowledged.
+/// Checks that each stream entry went to one consumer of its group, and was not redelivered after `XACK`.
 pub fn stream_deliveries(deliveries: &[StreamDelivery]) -> Result<(), String> {
     let mut owners: BTreeMap<(u64, &str), u64> = BTreeMap::new();
     for one in deliveries {
@@ -171,7 +171,7 @@ pub fn pipelined(history: &History) -> Result<(), String> {
     )
 }
 
-/// Whether all that was recorded fits one order of events in real time.
+/// Runs every checker on the history.
 pub fn all(history: &History) -> Result<(), String> {
     pipelined(history)?;
     single_keys(&history.registers.borrow())?;

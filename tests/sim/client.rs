@@ -1,4 +1,4 @@
-//! Clients inside of a node's cores: requests go into the engine as those of a socket do.
+//! Simulated client connections. Their requests enter a core's engine as those from a socket do.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,16 +22,16 @@ pub struct SimConnections {
     connections: BTreeMap<u64, Connection>,
     next: u64,
     open: bool,
-    /// What connections waited for that are closed.
+    /// The waits of blocked connections that have closed.
     abandoned_waits: Vec<Wait>,
 }
 
 #[derive(Default)]
 struct Connection {
     client: Client,
-    /// Requests that were not taken yet.
+    /// Requests that are not dispatched yet.
     requests: VecDeque<String>,
-    /// Who waits for the replies, in order.
+    /// One sender per expected reply, in order.
     reply_senders: VecDeque<oneshot::Sender<Reply>>,
 }
 
@@ -40,7 +40,7 @@ impl SimConnections {
         Rc::default()
     }
 
-    /// A new connection.
+    /// Opens a connection and returns its id.
     pub fn connect(&mut self) -> u64 {
         self.next += 1;
         let mut connection = Connection::default();
@@ -49,7 +49,6 @@ impl SimConnections {
         self.next
     }
 
-    /// A connection is gone.
     pub fn close(&mut self, id: u64) {
         if let Some(mut connection) = self.connections.remove(&id) {
             self.abandoned_waits
@@ -57,7 +56,7 @@ impl SimConnections {
         }
     }
 
-    /// Queues a request of words without blanks. The reply never comes where the process dies before.
+    /// Queues an inline command. If the process dies first, no reply arrives.
     pub fn send(&mut self, id: u64, request: &str) -> oneshot::Receiver<Reply> {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.requests.push_back(format!("{request}\r\n"));
@@ -75,7 +74,7 @@ impl SimConnections {
     }
 }
 
-/// The arguments of a request, as a socket's connection finds them.
+/// Decodes an inline command with the real decoder, and passes its arguments to `run`.
 fn with_args<R>(request: &str, run: impl FnOnce(Args<'_>) -> R) -> R {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(request.as_bytes());
@@ -147,7 +146,7 @@ impl SimulatedFront for SimConnections {
             while let Some((reply, length)) = Reply::read(&one.client.out) {
                 one.client.out.drain(..length);
                 if let Some(sender) = one.reply_senders.pop_front() {
-                    // Who asked may have given up.
+                    // The client may have timed out.
                     let _ = sender.send(reply);
                 }
                 if one.client.out.is_empty() {

@@ -1,4 +1,4 @@
-//! The machines, what runs on them, and starting, killing and asking them.
+//! The simulated machines: starting and killing their nodes, and connecting to them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,22 +26,23 @@ use crate::reply::Reply;
 /// How a run is set up.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// All machines: the founders, then three for each split.
+    /// The number of machines: the bootstrap nodes, then three for each split.
     pub nodes: u64,
-    /// The groups that the founders divide themselves into at bootstrap.
+    /// The number of groups at bootstrap.
     pub groups: u64,
-    /// For each split, the cohort whose group it splits. The founders are cohort 0, the first split's learners 1.
+    /// For each split, the cohort whose group it splits. The bootstrap nodes are cohort 0, the first split's learners
+    /// cohort 1, and so on.
     pub splits: &'static [usize],
     pub cores: usize,
     pub dedicated: bool,
     pub durability: &'static str,
     pub votes_unsynced: bool,
     pub reads_by_lease: bool,
-    /// Memory is full from the start: all that comes needs room, which keys with an expiry make.
+    /// Memory is full from the start, so writes evict keys with a TTL.
     pub is_memory_full: bool,
-    /// The last founder's node is a witness.
+    /// The last bootstrap node is a witness.
     pub has_witness: bool,
-    /// The first machines, more than half of them, are one zone, the others another one.
+    /// A majority of the bootstrap nodes is in one zone, and the rest in another.
     pub has_zones: bool,
     /// Database 14 is eventual.
     pub is_eventual: bool,
@@ -72,18 +73,18 @@ pub fn address(machine: u64) -> String {
     format!("10.0.0.{machine}:7000")
 }
 
-/// The machine at an address.
+/// The number of the machine at an address.
 pub fn machine_number(address: &str) -> u64 {
     let number = address.split(['.', ':']).nth(3);
     number.and_then(|one| one.parse().ok()).expect(address)
 }
 
-/// One machine.
+/// A simulated machine with its disks and, while it is up, its node's process.
 pub struct Machine {
     pub number: u64,
     /// See [`Setup::splits`].
     pub cohort: usize,
-    /// It is not started until its split is due.
+    /// The machine is not started until its split is due.
     pub is_spare: Cell<bool>,
     /// The latest group that its node was seen in.
     pub group: Cell<u16>,
@@ -95,17 +96,17 @@ pub struct Machine {
     connections: RefCell<Vec<Rc<RefCell<SimConnections>>>>,
     /// Counts the starts.
     pub starts: Cell<u64>,
-    /// It joins a cluster that is there, instead of beginning one.
+    /// The node joins an existing cluster instead of bootstrapping one.
     pub joins: Cell<bool>,
-    /// The options by which it finds its cluster, if not its cohort's usual ones.
+    /// Overrides the cohort's options for finding the cluster.
     pub options: RefCell<Option<String>>,
     /// Its data must not be served again, so its node may stop and refuse to start.
     pub is_superseded: Cell<bool>,
-    /// Its node has done so.
+    /// The node has stopped or refused to start because it was fenced.
     pub is_fenced: Cell<bool>,
-    /// It runs a cluster of its own, as `quorate restore` does. Nothing is checked of that.
+    /// The node runs a temporary standalone cluster, as `quorate restore` does. The checkers ignore it.
     pub is_scratch: Cell<bool>,
-    /// The aborted splits that had named it when it was last wiped for that.
+    /// How many aborted splits had included this machine when it was last wiped after an abort.
     pub aborts_seen: Cell<usize>,
     pub is_witness: bool,
     pub is_powered_off: Cell<bool>,
@@ -118,12 +119,12 @@ pub struct Machine {
 pub struct Cluster {
     pub setup: Setup,
     pub machines: Vec<Rc<Machine>>,
-    /// Changes of the members that are under way, or were cut short.
+    /// Membership changes that are in flight or were interrupted.
     pub changes: Cell<u64>,
-    /// Some machine may have been no voter at some time.
+    /// Some machine may not have been a voter for the whole run.
     pub has_changed_voters: Cell<bool>,
     pub entries: Rc<Entries>,
-    /// Why the run has failed, if something was seen that may never be.
+    /// The first invariant violation, which fails the run.
     pub alarm: RefCell<Option<String>>,
 }
 
@@ -172,7 +173,7 @@ impl Cluster {
         &self.machines[number as usize - 1]
     }
 
-    /// Those whose nodes have data.
+    /// All machines except the witness.
     pub fn with_data(&self) -> impl Iterator<Item = &Rc<Machine>> {
         self.machines.iter().filter(|one| !one.is_witness)
     }
@@ -197,7 +198,7 @@ impl Cluster {
         voters
     }
 
-    /// The [fellows](Cluster::group_voters) of some machine.
+    /// The [voters](Cluster::group_voters) of a random group.
     pub fn any_group(&self) -> Vec<Rc<Machine>> {
         match self.setup.is_partitioned() {
             true => self.group_voters(self.any()),
@@ -205,7 +206,7 @@ impl Cluster {
         }
     }
 
-    /// Whether `machine` has joined for a split, and its group has yet to begin.
+    /// Whether `machine` has joined for a split, and its new group has not started yet.
     pub fn is_learner(&self, machine: &Machine) -> bool {
         machine.cohort > 0 && !self.entries.splits.has_forked(machine.number)
     }
@@ -214,10 +215,10 @@ impl Cluster {
         self.alarm.borrow_mut().get_or_insert(reason);
     }
 
-    /// Whether `reason` a node has stopped is that it was fenced, and there was reason to.
+    /// Whether the node's stop `reason` is fencing that the simulation expects. Updates `is_fenced`.
     fn is_expected_fencing(&self, machine: &Machine, reason: &str) -> bool {
         let is_aborted = self.entries.splits.aborts(machine.number) > machine.aborts_seen.get();
-        // A learner of an aborted split may hear of the next attempt before it hears of the abort.
+        // A learner of an aborted split may learn of the next attempt before it learns of the abort.
         let is_expected = reason.contains("was aborted") && is_aborted
             || reason.contains("without this node") && (is_aborted || machine.is_superseded.get());
         machine.is_fenced.set(is_expected);
@@ -270,7 +271,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the node of a machine that runs none, unless it is a spare.
+    /// Starts a machine's node, which must be down. Does nothing for a spare.
     pub fn start(self: &Rc<Self>, machine: &Rc<Machine>) {
         if machine.is_spare.get() {
             return;
@@ -301,14 +302,14 @@ impl Cluster {
         machine.process.set(Some(process));
     }
 
-    /// Has the node of a machine that runs none begin a new cluster from what it has.
+    /// Runs a forced recovery on a machine whose node is down.
     ///
     /// # Errors
-    /// Why it did not.
+    /// The recovery failed, or its process was killed.
     pub async fn recover(&self, machine: &Rc<Machine>, recovery: Recovery) -> Result<(), String> {
         assert!(machine.process.get().is_none());
         self.entries.is_recovering.set(true);
-        // Whoever was connected before is so no more.
+        // Invalidates existing sessions.
         machine.starts.set(machine.starts.get() + 1);
         let (sender, outcome) = oneshot::channel();
         let (config, survivor) = (self.config(machine), machine.clone());
@@ -340,7 +341,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the power from a machine.
+    /// Simulates a power failure.
     pub fn crash(&self, machine: &Machine) {
         if self.take_process(machine, true) {
             machine.is_powered_off.set(true);
@@ -355,7 +356,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a machine without power its power back; its node is to be started.
+    /// Restores a machine's power, without starting its node.
     pub fn power_up(&self, machine: &Machine) {
         if machine.is_powered_off.replace(false) {
             sim::net::machine_restarted(machine.number);
@@ -374,7 +375,7 @@ impl Cluster {
         true
     }
 
-    /// A machine loses its disk, and with it who it was: its node joins anew.
+    /// Erases a machine's disks, and with them its identity. The node will join as a new member.
     pub fn wipe(&self, machine: &Rc<Machine>) {
         self.crash(machine);
         self.has_changed_voters.set(true);
@@ -388,7 +389,7 @@ impl Cluster {
         machine.is_fenced.set(false);
     }
 
-    /// Looks for what may never be.
+    /// Raises an alarm if the machine's node has failed or violates an invariant.
     pub fn check_invariants(&self, machine: &Machine) {
         let Some(running) = machine.running() else {
             return;
@@ -413,7 +414,7 @@ impl Cluster {
 }
 
 impl Machine {
-    /// What a process that begins now finds.
+    /// Opens the stores for a starting process.
     fn disks(&self) -> Disks {
         let write_ended = Rc::new(Cell::new(false));
         Disks {
@@ -425,12 +426,12 @@ impl Machine {
         }
     }
 
-    /// The last entry that its disks have.
+    /// The last entry on the machine's disks.
     pub fn end(&self) -> Option<Position> {
         self.disk.end().max(self.checkpoint_end())
     }
 
-    /// The last entry that no crash takes from them.
+    /// The last entry that would survive a power failure.
     pub fn synced_end(&self) -> Option<Position> {
         self.disk.synced_end().max(self.checkpoint_end())
     }
@@ -475,7 +476,7 @@ impl Machine {
         self.running.borrow().clone()
     }
 
-    /// Who it is; 0 while it does not run.
+    /// Returns 0 while the node is down.
     pub fn node_id(&self) -> u64 {
         self.running().map_or(0, |running| running.state().node_id)
     }
@@ -485,7 +486,7 @@ impl Machine {
         running.is_some_and(|running| running.state().role == Role::Leader)
     }
 
-    /// Whether it runs and is a voter that may vote: nothing that it acknowledged is missing.
+    /// Whether the node runs and may vote, which implies that it has lost no acknowledged entry.
     pub fn is_healthy_voter(&self) -> bool {
         self.running().is_some_and(|running| {
             let state = running.state();
@@ -493,7 +494,7 @@ impl Machine {
         })
     }
 
-    /// A connection to any core of the node; `None` where none runs, or one that has nothing for clients.
+    /// Connects to a random core. Returns `None` if the node is down or serves no clients.
     pub fn connect(self: &Rc<Self>) -> Option<Session> {
         self.process
             .get()
@@ -533,7 +534,7 @@ impl Drop for Session {
 }
 
 impl Session {
-    /// Whether the process that it was made to still runs.
+    /// Whether the process that accepted this connection still runs.
     pub fn is_alive(&self) -> bool {
         self.machine.is_up()
             && !self.machine.is_fenced.get()
@@ -543,7 +544,7 @@ impl Session {
     /// Sends all of `requests` and waits for the last one's reply.
     ///
     /// # Errors
-    /// Why none came.
+    /// The connection was closed, or the timeout passed.
     pub async fn request_all(
         &self,
         requests: &[String],
@@ -568,7 +569,7 @@ impl Session {
         replies
     }
 
-    /// The next reply that answers no request, as a subscriber gets them. Any before this call is dropped.
+    /// The next unsolicited message, such as a subscriber gets. Messages that arrived before this call are dropped.
     pub fn listen(&self) -> oneshot::Receiver<Reply> {
         let connections = self.connections.upgrade();
         connections.map_or(oneshot::channel().1, |connections| {
@@ -579,7 +580,7 @@ impl Session {
     /// Waits for one of the replies to [`Session::send`].
     ///
     /// # Errors
-    /// Why it did not come.
+    /// The connection was closed, or the timeout passed.
     pub async fn receive(
         &self,
         reply: oneshot::Receiver<Reply>,

@@ -1,4 +1,4 @@
-//! The end of a run: all is healed, and the cluster has to come together and to serve.
+//! The end of a run: once all faults are healed, the cluster must converge and serve.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,18 +18,16 @@ use crate::record::Generations;
 use crate::splitting;
 use crate::workload::{RequestError, Worker};
 
-/// How long everything may take to come together once all is healed, and then each node to answer
-/// all that it is asked, in virtual time.
+/// Virtual time allowed for the cluster to converge, and then for each node to answer its final requests.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Between two looks or two tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Heals everything, starts everybody and waits until all clients have ended, all splits are complete, and the nodes
-/// of each group agree.
+/// Heals all faults, starts all nodes, and waits until all clients have finished, all splits are complete, and the
+/// nodes of each group agree.
 ///
 /// # Errors
-/// Nodes differ, do not come together, or have seen what may never be.
+/// Nodes diverge, do not converge in time, or have violated an invariant.
 pub async fn converge(cluster: &Rc<Cluster>, clients: &Cell<u64>) -> Result<String, String> {
     nemesis::heal_all(cluster);
     for machine in &cluster.machines {
@@ -95,7 +93,7 @@ fn start_all(cluster: &Rc<Cluster>) -> Result<(), String> {
     cluster.alarm.take().map_or(Ok(()), Err)
 }
 
-/// How every node stands, a line each.
+/// The state of every node, one per line.
 fn states(cluster: &Cluster) -> String {
     let state = |one: &Rc<Machine>| {
         let state = one.running().map(|running| running.state());
@@ -105,7 +103,7 @@ fn states(cluster: &Cluster) -> String {
     states.join("\n")
 }
 
-/// What every node is asked at the end.
+/// A request that every node must answer at the end of a run.
 #[derive(Debug, Clone, Copy)]
 enum FinalRequest {
     Write,
@@ -117,7 +115,7 @@ enum FinalRequest {
 }
 
 impl FinalRequest {
-    /// One write, and every key that was ever in use.
+    /// One write, then a read of every key that was ever in use.
     fn all(generations: Generations, has_pipelines: bool) -> impl Iterator<Item = FinalRequest> {
         let registers = (0..=generations.registers).flat_map(Generations::keys);
         let lists = (0..=generations.lists).flat_map(Generations::keys);
@@ -160,12 +158,11 @@ impl fmt::Display for FinalRequest {
     }
 }
 
-/// Has every node answer one write and a read of every key, asked by a worker of its own. Of nodes
-/// that did not settle, or behind the first that does not serve, takes what there is: what is
-/// missing is then said by the histories.
+/// Sends the final requests to every node, each through its own worker. If the cluster did not converge, or once a node
+/// has failed to serve, requests are not retried; the history checkers still use the replies.
 ///
 /// # Errors
-/// Why they did not settle, or what was not answered in time, and why.
+/// The cluster did not converge, or a request did not succeed in time.
 pub async fn check_service(
     cluster: &Rc<Cluster>,
     worker: impl Fn(u64) -> Worker,
@@ -181,7 +178,7 @@ pub async fn check_service(
     served
 }
 
-/// Without `retries`, until the first that is not answered.
+/// Without `retries`, gives up at the first failed request.
 async fn check_service_on(
     machine: &Rc<Machine>,
     mut worker: Worker,

@@ -1,7 +1,7 @@
 //! Seeds in which a cluster splits twice, and then one of its groups loses its quorum or all its disks.
 //!
-//! Acknowledged writes are lost then, so no history is checked. What has to hold: at every acknowledgement the slot has one
-//! owner, the nodes that were left behind stop, and in the end all groups serve and have the same users.
+//! Acknowledged writes may be lost, so no history is checked. Instead: at every acknowledgement the slot has one owner,
+//! superseded nodes stop, and in the end all groups serve and have the same users.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -24,15 +24,15 @@ use crate::seeds::{env_number, run_all};
 use crate::splitting::Splitter;
 use crate::workload::Worker;
 
-/// Seeds that every change runs.
+/// The number of seeds in a default test run.
 const SEEDS: u64 = 8;
 
-/// How long anything may take that needs no operator, in virtual time.
+/// Virtual time allowed for any step that needs no operator.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Disaster {
-    /// The cohort whose group is struck: 0 or 1.
+    /// The cohort whose group fails: 0 or 1.
     cohort: usize,
     /// One voter survives, which has been down since this many splits were complete. `None`: all disks are lost.
     survivor_has_seen: Option<usize>,
@@ -78,7 +78,7 @@ async fn until(cluster: &Cluster, check: impl Fn() -> Result<(), String>) -> Res
     }
 }
 
-/// Lets the clients work for about so long.
+/// Lets the clients run for about `seconds`, while checking invariants.
 async fn run_for(cluster: &Cluster, seconds: u64) -> Result<(), String> {
     let end = Instant::now() + Duration::from_secs(seconds);
     until(cluster, || {
@@ -119,7 +119,7 @@ async fn write_markers(worker: Worker) {
 
 impl Disaster {
     /// # Errors
-    /// What did not hold.
+    /// The check that failed.
     pub async fn run(self, setup: Setup, history: Rc<History>) -> Result<Outcome, String> {
         let (cluster, stop) = (Cluster::new(setup), Rc::new(Cell::new(false)));
         cluster.entries.has_disasters.set(true);
@@ -208,7 +208,7 @@ impl Disaster {
         }
     }
 
-    /// The disaster, and what the operator does about it.
+    /// Injects the disaster, then recovers as an operator would.
     async fn fail_and_recover(
         self,
         splitter: &Splitter,
@@ -228,7 +228,7 @@ impl Disaster {
             .extend(offline.first().map(|_| slots[2].start));
         victims.iter().for_each(|one| cluster.kill(one));
         if self.has_offline_cohort && self.cohort == 0 {
-            // A change may have reached only them.
+            // A user change may have reached only the offline cohort.
             splitter.global_clients.allow_user_loss();
         }
         if self.survivor_has_seen.is_none() {
@@ -265,7 +265,8 @@ impl Disaster {
         run_for(cluster, 1).await
     }
 
-    /// Starts the empty nodes as usual first. Then leaves on the first one what `quorate restore` makes of a backup.
+    /// Wipes the group and checks that its empty nodes do not become members. Then prepares the first one as `quorate
+    /// restore` would.
     async fn lose_all_disks(
         self,
         cluster: &Rc<Cluster>,

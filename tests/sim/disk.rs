@@ -1,4 +1,4 @@
-//! The disk of a node's log, as `log::Log` promises it, and what is left of it by a crash.
+//! A model of the log on disk: the guarantees of `log::Log`, and what survives a crash.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,7 +18,7 @@ use quorate::rt::{self, sim};
 
 use crate::durability::Entries;
 
-/// The records of a log and what was forgotten before them.
+/// A log's records, and the position up to which it was purged.
 #[derive(Clone, Default)]
 struct Content {
     records: VecDeque<Record>,
@@ -63,10 +63,10 @@ impl Content {
     }
 }
 
-/// What was asked of the log and is not on the platter.
+/// A log change that is not durable yet.
 struct Unsynced {
     change: Change,
-    /// The operating system has it: only the whole machine's crash takes it.
+    /// The change is in the page cache, so only a power failure can lose it.
     written: bool,
 }
 
@@ -75,13 +75,13 @@ struct Unsynced {
 pub struct Disk {
     durable: RefCell<Content>,
     unsynced: RefCell<VecDeque<Unsynced>>,
-    /// The shutdown marker: records below `high` were acknowledged lately.
+    /// Models the shutdown marker: unsynced records were acknowledged recently.
     has_unsynced_acks: Cell<bool>,
-    /// Acknowledged records may be lost, and no process has said that it kept that.
+    /// Acknowledged records may have been lost, and no process has persisted that fact yet.
     lost: Cell<bool>,
     /// How long a sync takes at most, in us.
     pub sync_us_max: Cell<u64>,
-    /// No sync comes to an end.
+    /// No sync completes.
     pub is_stalled: Cell<bool>,
     /// Every write fails.
     pub is_broken: Cell<bool>,
@@ -143,8 +143,7 @@ impl Disk {
         self.durable.borrow_mut().apply(change);
     }
 
-    /// A process was killed: what it had not handed to the operating system may be lost, from any
-    /// point on.
+    /// Models a killed process: a random suffix of the changes that had not reached the page cache is lost.
     pub fn on_process_kill(&self) {
         let unsynced = self.unsynced.take();
         let written_count = unsynced.iter().rposition(|one| one.written);
@@ -164,17 +163,17 @@ impl Disk {
         *self.unsynced.borrow_mut() = kept;
     }
 
-    /// Where a log ends that is opened now.
+    /// The last position that a newly opened log would have.
     pub fn end(&self) -> Option<Position> {
         self.all().last()
     }
 
-    /// Where the log ends that no crash takes.
+    /// The last position that would survive a power failure.
     pub fn synced_end(&self) -> Option<Position> {
         self.durable.borrow().last()
     }
 
-    /// The machine went down: anything that was not synced may be lost, from any point on.
+    /// Models a power failure: a random suffix of the unsynced changes is lost.
     pub fn on_power_loss(&self) {
         let unsynced = self.unsynced.take();
         let kept = sim::below(unsynced.len() as u64 + 1) as usize;
@@ -189,7 +188,7 @@ impl Disk {
             .set(self.lost.get() | self.has_unsynced_acks.replace(false));
     }
 
-    /// What a log that is opened now says of acknowledged records.
+    /// Whether a newly opened log reports that acknowledged records may be lost.
     pub fn may_have_lost(&self) -> bool {
         self.lost.get()
     }
@@ -199,7 +198,7 @@ impl Disk {
         self.failed.get()
     }
 
-    /// Nothing is left.
+    /// Erases the log.
     pub fn wipe(&self) {
         self.durable.take();
         self.unsynced.take();
@@ -216,7 +215,7 @@ impl Disk {
     }
 }
 
-/// The records of an append that were on the platter before the rest was torn off.
+/// Models a torn write by keeping a random prefix of `records`.
 fn torn_append(mut records: Vec<Record>) -> Unsynced {
     records.truncate(sim::below(records.len() as u64 + 1) as usize);
     Unsynced {
@@ -230,9 +229,9 @@ pub struct DiskLog(Rc<Inner>);
 
 struct Inner {
     disk: Rc<Disk>,
-    /// What readers see: ahead of the disk.
+    /// The content that readers see, including unsynced changes.
     visible: RefCell<Content>,
-    /// Whom to tell when so many changes more are on the platter.
+    /// Callbacks that wait for a given number of changes to be synced.
     waiting: RefCell<VecDeque<SyncWaiter>>,
     changes: Cell<u64>,
     synced_changes: Cell<u64>,
@@ -252,10 +251,10 @@ struct SyncWaiter {
 }
 
 impl DiskLog {
-    /// Opens what is there; `write_ended` is set when a write has ended.
+    /// Opens the log on `disk`. `write_ended` is set whenever a sync completes.
     pub fn open(disk: &Rc<Disk>, write_ended: Rc<Cell<bool>>) -> Rc<DiskLog> {
         let content = disk.all();
-        // A start reads everything and writes it down.
+        // Recovery makes everything that it finds durable.
         for one in disk.unsynced.take() {
             disk.persist(&one.change);
         }
@@ -309,7 +308,7 @@ impl Inner {
         }
     }
 
-    /// Brings to the platter whatever has gathered, one sync after the other.
+    /// The writer task: syncs the accumulated changes, one sync at a time.
     async fn write(self: Rc<Self>) {
         loop {
             poll_fn(|context| {
@@ -383,7 +382,7 @@ impl Inner {
 }
 
 impl Log for DiskLog {
-    /// The disk itself is in memory: nothing is kept besides.
+    /// The simulated disk is in memory, so there is no separate cache.
     fn recent_bytes(&self) -> usize {
         0
     }
@@ -468,7 +467,7 @@ impl Log for DiskLog {
         self.0.durable(None)
     }
 
-    /// Without the quiet period, which only makes a crash count as a loss for longer.
+    /// Omits the real log's quiet period, which only widens the window in which a crash counts as a loss.
     fn report_synced(&self) {
         if self.0.disk.unsynced.borrow().is_empty() {
             self.0.disk.has_unsynced_acks.set(false);

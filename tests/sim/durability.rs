@@ -52,7 +52,7 @@ struct Entry {
 }
 
 impl Entries {
-    /// Notes an append to any log. The first append of an entry is its leader's.
+    /// Records an append to any log. The first append of an entry is its leader's.
     pub fn appended(&self, mut previous: Option<Position>, records: &[Record]) {
         let mut created = self.created.borrow_mut();
         for record in records {
@@ -146,7 +146,7 @@ impl Entries {
         })
     }
 
-    /// What a log that is acknowledged up to `last` has to have: positions, and whether synced.
+    /// The positions that a log must hold once it has acknowledged `last`, and whether each must be synced.
     fn required(&self, last: Position) -> impl Iterator<Item = (Position, bool)> + use<> {
         let synced = self.created.borrow()[&last].last_synced;
         std::iter::once((last, false)).chain(synced.map(|at| (at, true)))
@@ -162,7 +162,7 @@ impl Entries {
         let Some(first) = new.last() else {
             return Ok(false);
         };
-        // A crash of the majority may take entries that nobody asked to sync.
+        // A crash of the majority may lose entries that needed no sync.
         let mut replaced = committed.drain(first.index as usize..);
         if let Some(lost) = replaced.find(|at| created[at].record.sync) {
             return Err(format!("committed {last:?} over the committed {lost:?}"));
@@ -289,7 +289,8 @@ fn check_quorum(cluster: &Cluster, at: Position, synced: bool) -> Result<(), Str
     }
 }
 
-/// A client has just been answered for the write of `marker` to `key` at `level`, which it sent at `sent`.
+/// Checks the disks when a client gets the reply for writing `marker` to `key` at `level`. `sent` is the request's
+/// time.
 pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent: u64) {
     let (slot, entries) = (slot_of(key.as_bytes()), &cluster.entries);
     let checked = entries.find(marker, sent);
@@ -327,7 +328,7 @@ pub fn check_reply(cluster: &Cluster, key: &str, marker: &str, level: &str, sent
     }
 }
 
-/// What has to hold on the disks at any time, so that a crash now would leave a cluster that restarts.
+/// Checks the disk invariants that let the cluster restart after a crash at any time.
 pub fn check_disks(cluster: &Cluster, machine: &Machine) -> Result<(), String> {
     let entries = &cluster.entries;
     if entries.is_recovering.get() && all_are_voters(cluster) && machine.is_leader() {

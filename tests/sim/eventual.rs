@@ -1,8 +1,8 @@
-//! Eventual databases: writes on all sides of cuts, with a clock that is off by an hour and jumps, nodes that are away
-//! for longer than the others remember deletes, and wiped ones.
+//! Eventual databases under faults: writes on all sides of partitions, a clock that is an hour off and jumps, nodes
+//! that are unreachable for longer than tombstones are retained, and wiped nodes.
 //!
-//! Once all is healed, every node has to have the same: each key a value that no later write came after, each counter
-//! the sum of all `INCR` that were answered, and nothing that was deleted.
+//! Once all faults are healed, the nodes must converge: each key has its last write, each counter the sum of all
+//! acknowledged `INCR`s, and no deleted key reappears.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,13 +21,13 @@ use crate::run::Plan;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How far the nodes' shared time may be from the true one: what was written so much later has to win.
+/// The maximum error of the nodes' shared clock. A write that is later by more than this must win.
 const CLOCK_ERROR_MS: u64 = 1000;
 
 /// Keys of each kind.
 const KEYS: u64 = 6;
 
-/// A `SET` that was answered.
+/// An acknowledged `SET`.
 struct AckedWrite {
     value: String,
     started: Instant,
@@ -48,7 +48,7 @@ async fn send(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
     session.request_all(&requests, REPLY_TIMEOUT).await
 }
 
-/// Asks until the node has its data.
+/// Retries on errors, such as while the node is loading.
 async fn send_with_retries(machine: &Rc<Machine>, request: &str) -> Result<Reply, String> {
     let started = Instant::now();
     loop {
@@ -100,7 +100,7 @@ impl Oracle {
         }
     }
 
-    /// What every node answers once they agree.
+    /// Waits until all nodes agree, and returns the value of each key.
     async fn converge(&self, cluster: &Rc<Cluster>) -> Result<BTreeMap<String, Reply>, String> {
         let keys = (0..KEYS).flat_map(|n| [format!("key{n}"), format!("count{n}")]);
         let keys: Vec<String> = keys.chain(self.deleted.borrow().iter().cloned()).collect();
@@ -115,7 +115,7 @@ impl Oracle {
             if !is_same || now != all {
                 since = Instant::now();
             }
-            // For as long as it takes them to compare once more.
+            // The values must stay unchanged for another anti-entropy round.
             if is_same && since.elapsed() > Duration::from_secs(7) {
                 let found = keys.into_iter().zip(now.swap_remove(0));
                 return Ok(found.collect());
@@ -155,14 +155,14 @@ impl Oracle {
     }
 }
 
-/// What happens in a round.
+/// The fault that a round injects.
 #[derive(Clone, Copy, PartialEq)]
 enum Round {
-    /// Nodes are cut off, and write all the same.
+    /// Nodes are partitioned, and all keep taking writes.
     Partition,
-    /// One is away for longer than deletes are remembered.
+    /// One node is unreachable for longer than tombstones are retained.
     LongOutage,
-    /// One dies, with or without its disk.
+    /// One node is killed, and may lose its disk.
     Crash,
 }
 
@@ -176,7 +176,7 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
         send_with_retries(machine, "GET nothing").await?;
     }
     for (number, round) in rounds.iter().enumerate() {
-        // One clock is wrong. Two of three would be right.
+        // Only one clock is skewed: two of three would define the shared time.
         let off_ms = [0, 3_600_000, -3_600_000, 5000][sim::below(4) as usize];
         sim::set_clock(1 + seed % 3, off_ms);
         let doomed: Vec<String> = (0..KEYS).map(|n| format!("gone{number}:{n}")).collect();
@@ -194,14 +194,14 @@ async fn run_rounds(seed: u64, rounds: &'static [Round]) -> Result<(), String> {
                 }
             }
         }
-        // Some counters begin anew, on all sides of what comes.
+        // Resets some counters, so that all sides of the coming fault recreate them.
         for key in (0..KEYS).map(|n| format!("count{n}")) {
             if sim::below(2) == 0 {
                 send_with_retries(cluster.any(), &format!("DEL {key}")).await?;
                 oracle.sums.borrow_mut().remove(&key);
             }
         }
-        // What is counted until now is everywhere: a node that dies takes nothing with it.
+        // Waits until all increments have replicated, so that a crash loses none.
         oracle.converge(&cluster).await?;
         let victim = cluster.any().clone();
         match round {
@@ -280,7 +280,7 @@ fn eventual_databases_converge_under_faults() {
     }
 }
 
-/// A fault put in on purpose.
+/// A planted bug.
 #[test]
 fn premature_tombstone_collection_is_found() {
     let found = (0..10)

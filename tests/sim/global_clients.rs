@@ -18,7 +18,7 @@ use crate::workload::Worker;
 /// How long the groups may take to agree once all is healed.
 const AGREE_WITHIN: Duration = Duration::from_secs(20);
 
-/// How often a subscriber looks whether the run has ended.
+/// How often a subscriber checks whether the run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct GlobalClients {
@@ -38,7 +38,7 @@ impl GlobalClients {
         })
     }
 
-    /// Until the run stops.
+    /// Runs all these clients until the run stops.
     pub async fn run(self: Rc<Self>) {
         let subscribers = self
             .worker
@@ -87,7 +87,7 @@ impl GlobalClients {
         Some(())
     }
 
-    /// Excuses the changes of users so far, and those until `may_lose_users` is cleared.
+    /// Tolerates the loss of all user changes so far, and of those until `may_lose_users` is cleared.
     pub fn allow_user_loss(&self) {
         self.may_lose_users.set(true);
         self.users.take();
@@ -100,7 +100,7 @@ impl GlobalClients {
             .map(drop)
     }
 
-    /// No message arrives twice.
+    /// Checks that no message arrives twice.
     async fn subscribe(&self, machine: &Rc<Machine>) {
         while !self.worker.stop.get() {
             pause(50, 300).await;
@@ -127,7 +127,7 @@ impl GlobalClients {
         }
     }
 
-    /// `WAIT` counts no more replicas than have the write.
+    /// Checks that `WAIT` counts no more replicas than have the write.
     async fn wait(&self, session: &Session) -> Option<()> {
         let (cluster, marker) = (
             &self.worker.cluster,
@@ -139,7 +139,7 @@ impl GlobalClients {
         let Reply::Int(replicas) = self.request(session, "WAIT 2 200".into()).await? else {
             return None;
         };
-        // Otherwise a replica may have lost it since.
+        // In other setups, a replica may have lost the write since.
         let is_checkable = cluster.setup.is_durable()
             && cluster.setup.checks_disks
             && !cluster.has_changed_voters.get();
@@ -149,7 +149,7 @@ impl GlobalClients {
             .iter()
             .filter(|one| one.has(at, false))
             .count();
-        // The leader's own append may still be under way.
+        // The leader's own append may still be in flight.
         if (holders as i64) < replicas {
             cluster.alarm(format!(
                 "WAIT counted {replicas} replicas, but {holders} nodes have {at:?}"
@@ -161,7 +161,7 @@ impl GlobalClients {
     /// Once all is healed: a last change of users and a last message reach every node, and no change is lost.
     ///
     /// # Errors
-    /// What does not hold within [`AGREE_WITHIN`].
+    /// The check that still fails after [`AGREE_WITHIN`].
     pub async fn check(&self) -> Result<(), String> {
         let (started, cluster) = (Instant::now(), &self.worker.cluster);
         loop {

@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Fault injection.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,15 +17,15 @@ use crate::{bad_disk, outages, scenarios};
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Some ways are cut, for a while: a machine alone, one way only, a bridge, two sides.
+    /// A temporary partition: an isolated machine, a one-way cut, a bridge, or two halves.
     Partition,
-    /// Ways are slow, or lose much.
+    /// A link becomes slow or lossy.
     Weather,
     /// Connections break.
     Breaks,
-    /// kill -9, of one or of all.
+    /// `kill -9` of one node, the leaders, or all nodes.
     Kill,
-    /// A node is told to stop: it hands over first.
+    /// A graceful shutdown, which transfers leadership first.
     Stop,
     /// Power failures, of a minority or, at `high`, of all.
     Crash,
@@ -33,23 +33,23 @@ pub enum Fault {
     Disk,
     /// A wall clock jumps.
     Clock,
-    /// Checkpoints, behind which the log is forgotten.
+    /// A checkpoint, which lets the log be purged.
     Checkpoint,
-    /// The lead is handed over.
+    /// A leadership transfer.
     Transfer,
-    /// Votes are taken and given.
+    /// A voter is demoted and promoted again.
     Members,
-    /// A machine loses its disk and joins anew.
+    /// A machine loses its disk and rejoins.
     Wipe,
-    /// Power failures of who has just voted, while those who want to lead do not hear each other.
+    /// A node loses power just after it has voted, while the candidates are partitioned from each other.
     ForgottenVote,
-    /// A power failure of who has acknowledged the most, and a restart before it has that again.
+    /// The node that has acknowledged the most loses power, and restarts again before it has caught up.
     ForgottenTail,
     /// A power failure of any subset at `high`, after which only a majority returns.
     PowerLoss,
-    /// What a leader hears when another one has been elected, but not of that, while it is asked.
+    /// A deposed leader gets a delayed response from before the election, while it is serving reads.
     LateAnswer,
-    /// The disks of a majority, for good: the node that has most begins a new cluster.
+    /// A majority loses its disks for good, and the most up-to-date node runs a forced recovery.
     LostMajority,
     /// One disk stays full or stalled, and the cluster has to serve.
     BadDisk,
@@ -65,7 +65,7 @@ pub enum Fault {
     Descriptors,
 }
 
-/// Faults that go on in the background. Those that matter most are listed twice.
+/// Faults that continue in the background. The most important are listed twice.
 pub const OUTAGES: &[Fault] = &[
     Fault::Stall(Device::Log),
     Fault::Stall(Device::Log),
@@ -96,7 +96,7 @@ pub const ALL: &[Fault] = &[
     Fault::Stop,
 ];
 
-/// Faults that are a whole story, told of three nodes: for tests of their own.
+/// Scripted multi-step faults for three nodes, which have their own tests.
 pub const SCENARIOS: &[Fault] = &[
     Fault::ForgottenVote,
     Fault::ForgottenTail,
@@ -106,8 +106,8 @@ pub const SCENARIOS: &[Fault] = &[
     Fault::BadDisk,
 ];
 
-/// Does harm until `stop`, and ends what it has begun. Answers how many stories it told; who reads
-/// in them is made by `reader`, for a machine.
+/// Injects random faults until `stop`, and finishes the current one. Returns the number of completed scenarios.
+/// `reader` creates the client that a scenario uses on a given machine.
 pub async fn inject_faults(
     cluster: &Rc<Cluster>,
     faults: &[Fault],
@@ -206,7 +206,7 @@ async fn partition(cluster: &Cluster) {
     let nodes = cluster.setup.nodes;
     let one = cluster.any().number;
     match sim::below(5) {
-        // Everybody else's words reach nobody, or its own.
+        // One machine cannot receive, cannot send, or both.
         0 => (1..=nodes)
             .filter(|other| *other != one)
             .for_each(|other| cut(other, one)),
@@ -214,7 +214,7 @@ async fn partition(cluster: &Cluster) {
             .filter(|other| *other != one)
             .for_each(|other| cut(one, other)),
         2 => isolate(cluster, one),
-        // Two that see everybody but each other.
+        // Two machines reach all others, but not each other.
         3 => {
             cut_between(one, 1 + one % nodes);
         }
@@ -248,7 +248,7 @@ fn break_connections(cluster: &Cluster) {
     net::reset_between(one, other);
 }
 
-/// Starts the machine's node again after a while, whatever happens meanwhile.
+/// Restarts the machine's node after a random delay, whatever happens meanwhile.
 pub fn restart_later(cluster: &Rc<Cluster>, machine: &Rc<Machine>, ms_max: u64) {
     let (cluster, machine) = (cluster.clone(), machine.clone());
     rt::spawn(async move {
@@ -278,7 +278,7 @@ fn kill(cluster: &Rc<Cluster>) {
     }
 }
 
-/// Has a node stop as it does when it is told to, mostly the leader.
+/// Shuts a node down gracefully, usually the leader.
 fn stop_one(cluster: &Rc<Cluster>) {
     let group = cluster.any_group();
     let leader = group.iter().find(|one| one.is_leader());
@@ -349,7 +349,7 @@ fn clock(cluster: &Cluster) {
     sim::set_clock(cluster.any().number, off_ms);
 }
 
-/// Asks a node for something that may take its time, and may never come to an end.
+/// Spawns `task` in the node's process, if it is up. The task may never finish.
 pub fn on_node<F>(
     machine: &Rc<Machine>,
     task: impl FnOnce(Rc<quorate::node::simulated::Running>) -> F,
@@ -363,7 +363,7 @@ pub fn on_node<F>(
 
 fn checkpoint(cluster: &Cluster) {
     on_node(cluster.any(), |running| async move {
-        // One may be under way, or the node ends meanwhile.
+        // May fail if a checkpoint is in progress or the node stops.
         let _ = running.checkpoint().await;
     });
 }
@@ -377,7 +377,7 @@ pub fn transfer(cluster: &Cluster) {
 }
 
 async fn members(cluster: &Rc<Cluster>) {
-    // Two voters of three bear no loss: no other change beside one.
+    // Two voters tolerate no failure, so membership changes must not overlap.
     let group = cluster.any_group();
     if !are_voters(&group) || cluster.changes.get() > 0 {
         return;
@@ -392,7 +392,7 @@ async fn members(cluster: &Rc<Cluster>) {
         let _ = running.change(&format!("DEMOTE {id}")).await;
         pause(100, 2000).await;
         let promoted = running.change(&format!("PROMOTE {id}")).await;
-        // Otherwise nobody knows how far it has come.
+        // After a failure, the state of the change is unknown.
         if promoted.is_ok() {
             shared.changes.set(shared.changes.get() - 1);
         }
@@ -405,7 +405,7 @@ fn wipe(cluster: &Rc<Cluster>) {
     if !victim.is_up() || !are_voters(&group) || cluster.changes.get() > 0 {
         return;
     }
-    // Beside a witness, only one other node may have what is on this disk, and has to.
+    // With a witness, another data node must have everything that is on this disk.
     let mut others = group
         .iter()
         .filter(|one| !one.is_witness && one.number != victim.number);
@@ -416,7 +416,7 @@ fn wipe(cluster: &Rc<Cluster>) {
     restart_later(cluster, &victim, 2000);
 }
 
-/// Whether every machine's node runs, and is a voter in the eyes of a leader that has a quorum.
+/// Whether every node runs and is a voter according to a leader that has a quorum.
 pub fn all_are_voters(cluster: &Cluster) -> bool {
     are_voters(&cluster.machines)
 }

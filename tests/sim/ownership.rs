@@ -25,7 +25,7 @@ pub struct Split {
     /// The split entry.
     pub at: Position,
     pub group: u16,
-    /// Machines.
+    /// The numbers of the machines that move to the new group.
     pub leaving: Vec<u64>,
     /// `None` if the split entry is final.
     epoch: Option<u32>,
@@ -50,7 +50,7 @@ impl Split {
     }
 }
 
-/// The moments of a split at which a fault does most harm.
+/// The stages of a split at which a fault does most harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     Proposed,
@@ -66,9 +66,9 @@ pub type SplitEvent = (Stage, u64, Split);
 
 #[derive(Default)]
 pub struct Splits {
-    /// All that any leader has appended.
+    /// Every split that any leader has appended.
     proposed: RefCell<Vec<Split>>,
-    /// Those that their group has neither committed nor replaced.
+    /// Splits that their group has neither committed nor overwritten.
     pending: RefCell<Vec<Split>>,
     committed: RefCell<Vec<Split>>,
     /// Machines that are voters in some fork entry.
@@ -77,7 +77,7 @@ pub struct Splits {
 }
 
 impl Splits {
-    /// Notes the first append of a membership entry, which follows `previous` and replaces `before`.
+    /// Records the first append of a membership entry, which follows `previous` and replaces `before`.
     pub fn appended(&self, previous: Position, before: &Members, at: Position, after: &Members) {
         let Some(&(_, Destination { group, epoch })) =
             before.leaving.first().or(after.leaving.first())
@@ -115,8 +115,8 @@ impl Splits {
         }
     }
 
-    /// Notes that `machine` has committed the log that ends at `last`, whose entries `at_index` finds, and
-    /// whose decisions after an index `decisions` lists.
+    /// Records that `machine` has committed the log up to `last`. `at_index` looks up an entry of that log, and
+    /// `decisions` lists its split decisions after an index.
     pub fn commit(
         &self,
         machine: u64,
@@ -160,7 +160,7 @@ impl Splits {
 
     fn announce(&self, stage: Stage, split: &Split) {
         if let Some(listener) = &*self.listener.borrow() {
-            // Nobody listens once the faults have ended.
+            // The receiver is dropped once fault injection has ended.
             drop(listener.unbounded_send((stage, sim::current().machine, split.clone())));
         }
     }
@@ -175,7 +175,7 @@ impl Splits {
             .collect()
     }
 
-    /// The group that such a split has given `machine` to.
+    /// The group to which a completed split has moved `machine`.
     pub fn destination(&self, machine: u64) -> Option<u16> {
         let committed = self.committed.borrow();
         let split = committed
@@ -196,7 +196,7 @@ impl Splits {
         self.forked.borrow().contains(&machine)
     }
 
-    /// `machine` has been wiped after an abort.
+    /// Call when `machine` has been wiped after an abort.
     pub fn clear_fork(&self, machine: u64) {
         self.forked.borrow_mut().retain(|one| *one != machine);
     }
@@ -219,7 +219,7 @@ impl Splits {
         Some(group..children.map(|one| one.group).fold(first_end, u16::min))
     }
 
-    /// A shard of `machine`, which has applied the log up to `index`, runs a command on `slot` as part of `group`.
+    /// Checks that a shard of `machine`, having applied the log up to `index`, may serve `slot` for `group`.
     pub fn check(&self, machine: u64, group: u16, slot: u16, index: u64) -> Result<(), String> {
         let committed = self.committed.borrow();
         let has_left = |one: &&Split| {

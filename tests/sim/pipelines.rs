@@ -1,7 +1,7 @@
 //! Clients that pipeline `APPEND` and `STRLEN` over keys of all groups.
 //!
-//! Values are unique and never removed, so a key's last text gives the order of its writes, and every reply names a
-//! place in it. That checks long histories in a moment, and also the order within a connection.
+//! Values are unique and never removed, so a key's final value gives the order of its writes, and every reply is an
+//! offset into it. This makes long histories fast to check, including the order within a connection.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,22 +18,22 @@ use crate::workload::{REPLY_TIMEOUT, RequestError, Worker, classify};
 /// Keys `p0` and on. Each quarter of the slots has at least one.
 pub const KEYS: u64 = 12;
 
-/// One command.
+/// One recorded command.
 #[derive(Debug, Clone)]
 pub struct PipelinedOp {
     key: u64,
-    /// What it appends; `None` for a read.
+    /// The appended value; `None` for a read.
     value: Option<String>,
-    /// The same for all of a pipeline, whose commands are recorded in order.
+    /// Identifies the pipeline. Its commands are recorded in order.
     pipeline: u64,
     started: u64,
     ended: u64,
-    /// The key's length after it.
+    /// The key's length after the command.
     length: Result<usize, Kind>,
 }
 
 impl Worker {
-    /// Sends pipelines to its own node, with pauses below `think_ms`, `count` times or until it is stopped.
+    /// Sends up to `count` pipelines to the worker's node, with pauses below `think_ms`, until the run stops.
     pub async fn run_pipelines(self: Rc<Self>, count: u64, think_ms: u64) {
         let mut session = None;
         for _ in (0..count).take_while(|_| !self.stop.get()) {
@@ -80,7 +80,7 @@ impl Worker {
         }
     }
 
-    /// Reads a key at the end, and notes how many commands had ended before.
+    /// Reads a key's final value, and records how many commands had completed before.
     pub async fn read_pipelined(&self, session: &Session, key: u64) -> Result<(), RequestError> {
         let known = self.history.pipelined.borrow().len();
         let text = match self.request(session, &[format!("GET p{key}")]).await? {
@@ -95,7 +95,7 @@ impl Worker {
     }
 }
 
-/// Whether all commands fit each of the last `texts`.
+/// Checks that all commands are consistent with each of the final values in `texts`.
 pub fn check(ops: &[PipelinedOp], texts: &[(u64, usize, String)]) -> Result<(), String> {
     let mut texts = texts.to_vec();
     texts.sort();
@@ -131,7 +131,7 @@ fn check_key(commands: &[&PipelinedOp], text: &str) -> Result<(), String> {
             (Err(_), _) => continue,
         };
         let start = at - one.value.as_ref().map_or(0, String::len);
-        // They are recorded as they end, so whatever precedes it is among the earlier ones.
+        // Commands are recorded on completion, so every predecessor has a lower index.
         let precedes =
             |other: &PipelinedOp| other.ended < one.started || other.pipeline == one.pipeline;
         let is_later = |other: &PipelinedOp| other.length.is_ok_and(|length| length > start);

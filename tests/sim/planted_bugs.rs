@@ -1,17 +1,16 @@
-//! Defects put in on purpose: the checkers have to find each of them.
+//! Deliberately planted bugs, each of which the checkers must detect.
 
 use quorate::rt::sim::Bug;
 
 use crate::nemesis::Fault;
 use crate::run::Plan;
 
-/// Seeds among which one has to find a defect.
+/// A bug must be detected within this many seeds.
 const SEEDS: u64 = 40;
 
-/// Runs seeds until one shows the defect; the same seed without it has to hold.
+/// Runs seeds until one exposes the bug. The same seed must pass without the bug.
 ///
-/// `is_symptom` says which failures count: a history that no order explains says more than nodes that
-/// do not come together.
+/// `is_symptom` selects which failures count: an inconsistent history is stronger evidence than a failure to converge.
 fn expect_found(
     what: &str,
     plan: impl Fn(u64) -> Plan,
@@ -68,7 +67,7 @@ fn reading_without_a_read_index_is_found() {
     );
 }
 
-/// All agree at the end, nothing was lost, and nobody is served.
+/// A liveness bug: the nodes converge and lose nothing, but serve no reads.
 #[test]
 fn stalled_reads_after_an_election_are_found() {
     let broken = |seed| Plan {
@@ -106,7 +105,7 @@ fn a_vote_that_is_not_synced_is_found() {
         plan.setup.votes_unsynced = true;
         plan
     };
-    // Two leaders then write over what each of them has committed: openraft itself stops at that.
+    // Two leaders then overwrite each other's committed entries, which can make openraft panic.
     let is_symptom =
         |reason: &str| is_history_violation(reason) || reason.contains("the raft core panicked");
     expect_found(

@@ -1,4 +1,4 @@
-//! What clients did and what came back, in the order of virtual time.
+//! The history of client operations and their results, in virtual time order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -9,12 +9,11 @@ use quorate::rt::sim;
 use crate::history::{Event, Kind};
 use crate::pipelines::PipelinedOp;
 
-/// Keys in use at a time, of each kind; after their share of requests they make room for new ones,
-/// the next generation.
+/// Keys of each kind in use at a time. After `OPS_PER_GENERATION` requests, a new generation of keys replaces them.
 pub const KEYS: u64 = 3;
 const OPS_PER_GENERATION: usize = 40;
 
-/// The generation of keys that is in use, of each kind.
+/// The current generation for each kind of key.
 #[derive(Clone, Copy, Debug)]
 pub struct Generations {
     pub registers: u64,
@@ -29,26 +28,26 @@ impl Generations {
     }
 }
 
-/// What was done to one key, and what came back.
+/// An operation on one key, with its result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyOp {
     Set(String),
-    /// The length behind it, where it is known.
+    /// The appended value, and the resulting length if known.
     Append(String, Option<i64>),
     Get(Option<String>),
     Pop(Popped),
 }
 
-/// What was taken from the front of a queue.
+/// The result of a pop from the front of a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Popped {
     One(String),
     Nothing,
-    /// One element at most.
+    /// The outcome is unknown: at most one element was removed.
     Unknown,
 }
 
-/// One request for one key. `ended` is the end of time where its end was not heard of.
+/// One request on one key. `ended` is `u64::MAX` if the outcome is unknown.
 #[derive(Clone, Debug)]
 pub struct KeyRequest {
     pub client: u64,
@@ -58,28 +57,28 @@ pub struct KeyRequest {
     pub op: KeyOp,
 }
 
-/// An entry of a stream that a consumer of its group was given.
+/// The delivery of a stream entry to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamDelivery {
     pub key: u64,
     pub id: String,
     pub client: u64,
-    /// It was acknowledged before.
+    /// The entry had already been acknowledged.
     pub was_acked: bool,
 }
 
-/// How many requests came to which end.
+/// Request counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub acknowledged: u64,
     pub refused: u64,
     pub uncertain: u64,
-    /// Reads that found a key gone for want of room.
+    /// Reads that found their key evicted.
     pub evicted: u64,
 }
 
 impl Counts {
-    /// Whether at least so many percent of the requests were acknowledged, and there were any.
+    /// Whether any requests were acknowledged, and at least `percent` of all.
     pub fn has_acknowledged(&self, percent: u64) -> bool {
         let total = self.acknowledged + self.refused + self.uncertain;
         self.acknowledged > 0 && self.acknowledged * 100 >= total * percent
@@ -99,14 +98,14 @@ pub struct History {
     pub registers: RefCell<Vec<KeyRequest>>,
     pub lists: RefCell<Vec<Event>>,
     pub strings: RefCell<Vec<Event>>,
-    /// Lists from which clients pop, and may wait for that.
+    /// Operations on lists that clients pop from, possibly blocking.
     pub queues: RefCell<Vec<KeyRequest>>,
-    /// What consumers of groups were given, and what they have acknowledged: keys and ids.
+    /// Stream deliveries, and the keys and ids that consumers have acknowledged.
     pub deliveries: RefCell<Vec<StreamDelivery>>,
     pub acknowledged: RefCell<BTreeSet<(u64, String)>>,
-    /// Keys that may go for want of room were set with these numbers, and acknowledged.
+    /// The numbers of the evictable keys whose writes were acknowledged.
     pub cached: RefCell<Vec<u64>>,
-    /// The commands of `pipelines`, and what their keys held at the end.
+    /// The commands of `pipelines`, and the final values of their keys.
     pub pipelined: RefCell<Vec<PipelinedOp>>,
     pub pipelined_values: RefCell<Vec<(u64, usize, String)>>,
     pub counts: Cell<Counts>,
@@ -118,7 +117,7 @@ impl History {
         Rc::default()
     }
 
-    /// A number that was never given before.
+    /// Returns a number that is unique in this run.
     pub fn unique(&self) -> u64 {
         self.next.set(self.next.get() + 1);
         self.next.get()

@@ -10,7 +10,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The first reply in `bytes`, and how many bytes it takes; `None` while it is cut.
+    /// Parses the first reply in `bytes`, and returns it with its length; `None` if it is incomplete.
     pub fn read(bytes: &[u8]) -> Option<(Reply, usize)> {
         if bytes.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! One run of a seed: a cluster, its clients, what goes wrong, and what has to hold at the end.
+//! One run of a seed: its cluster, clients, faults and final checks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::record::{Counts, History};
 use crate::splitting::{SplitFault, Splitter};
 use crate::workload::Worker;
 
-/// What a run does.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub seed: u64,
@@ -40,24 +40,23 @@ pub struct Plan {
     pub disaster: Option<Disaster>,
 }
 
-/// What came of a run.
+/// Statistics of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub steps: u64,
     pub virtual_ms: u64,
-    /// What became of what was asked before the end.
+    /// Request counts, excluding the final requests.
     pub requests: Counts,
     pub digest: String,
     pub elections: u64,
-    /// Stories that were told to their point.
+    /// The number of scripted scenarios that ran to completion.
     pub scenarios: u64,
     pub splits: usize,
     pub aborts: usize,
 }
 
 impl Plan {
-    /// The plan that a seed stands for: what kinds of faults, how many nodes and cores, which
-    /// level.
+    /// Derives a plan from a seed: the faults, the numbers of nodes and cores, and the durability level.
     pub fn from_seed(seed: u64) -> Plan {
         let mut state = seed.wrapping_mul(0xD134_2543_DE82_EF95) ^ 0xA5A5;
         let mut below = |bound: u64| {
@@ -102,7 +101,7 @@ impl Plan {
         }
     }
 
-    /// These faults and nothing else, on three nodes.
+    /// A plan for three nodes with only these faults.
     pub fn three_nodes(seed: u64, faults: &[Fault]) -> Plan {
         Plan {
             seed,
@@ -133,10 +132,10 @@ impl Plan {
         }
     }
 
-    /// Runs it on a thread of its own.
+    /// Runs the plan on a new thread.
     ///
     /// # Errors
-    /// What did not hold.
+    /// The check that failed.
     pub fn run(&self) -> Result<Outcome, String> {
         let plan = self.clone();
         let thread = std::thread::Builder::new()
@@ -167,7 +166,7 @@ impl Plan {
             }
         });
         let history = slot.take();
-        // What the histories say comes first: it says more.
+        // History violations are reported first, because they are more informative.
         let check = match result.is_err() && self.setup.is_partitioned() {
             true => check::pipelined,
             false => check::all,
@@ -228,7 +227,7 @@ and: {other}"
             };
             Rc::new(splitter).start();
         }
-        // A cluster has to be there before it can be broken. Its division into groups is not spared.
+        // Lets the cluster bootstrap before faults start. The initial division into groups is exposed to them.
         let warmup_ms = if self.setup.groups > 1 { 400 } else { 1500 };
         rt::sleep(Duration::from_millis(warmup_ms)).await;
         let watched = async {
@@ -244,7 +243,7 @@ and: {other}"
         };
         let reader = |home| worker(home, 1000 + history.unique());
         let run_nemesis = |_| nemesis::inject_faults(&cluster, &self.faults, &stop, &reader);
-        // Nothing is healed before the last fault has come to its end.
+        // Healing waits until the last fault has finished.
         let (scenarios, ()) = join(join_all((0..self.nemeses).map(run_nemesis)), watched).await;
         let converged = convergence::converge(&cluster, &clients).await;
         let (requests, generations) = (history.counts.get(), history.generations());
@@ -253,7 +252,7 @@ and: {other}"
         if self.setup.is_partitioned() {
             global_clients.check().await?;
         }
-        // What was written just now is everywhere, too.
+        // The final writes must reach every node too.
         let digest = convergence::converge(&cluster, &clients).await?;
         let terms = cluster.machines.iter().filter_map(|one| one.running());
         Ok(Outcome {

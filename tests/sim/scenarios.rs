@@ -1,5 +1,4 @@
-//! Faults that follow each other as in a story, told of three nodes. Each answers `None` where the
-//! cluster was in no state for it.
+//! Scripted fault sequences for three nodes. Each returns `None` if the cluster's state did not allow it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -13,13 +12,13 @@ use crate::nemesis::{
 };
 use crate::workload::Worker;
 
-/// Lets one node vote for a second one, that then is alone; takes the voter's power at once; lets
-/// it vote for a third one, and brings the second one back.
+/// One node votes for a second, which is then isolated. The voter loses power at once, and after its restart can reach
+/// only the third node. Finally the second node returns.
 pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let voter = cluster.machine(1 + leader.number % 3).clone();
     let next = cluster.machine(1 + voter.number % 3).clone();
-    // The voter hears of the leader no more, and the other one of nobody but the voter.
+    // Isolates the leader, so that the other two hold an election.
     cut_between(leader.number, voter.number);
     cut_between(leader.number, next.number);
     let mut completed = None;
@@ -42,7 +41,7 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
         if !granter.is_up() {
             cluster.start(granter);
         }
-        // The one that led before was not asked for its vote: its term is older.
+        // The old leader took no part in the election, so its term is older.
         heal_between(leader.number, granter.number);
         pause(1500, 4000).await;
         completed = Some(());
@@ -53,8 +52,8 @@ pub async fn forgotten_vote(cluster: &Rc<Cluster>) -> Option<()> {
     completed
 }
 
-/// Lets the leader and one node acknowledge what a third one lacks, takes that node's power, and
-/// starts it three times, without the leader: it must not make the third one leader.
+/// The leader and one follower acknowledge entries that the third node lacks. That follower loses power and starts
+/// three times without the leader. It must not elect the third node.
 pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let leader = leader(cluster)?;
     let holder = cluster.machine(1 + leader.number % 3).clone();
@@ -69,7 +68,7 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     let completed = holder.disk.may_have_lost().then_some(());
     heal_between(holder.number, third.number);
     for _ in 0..3 {
-        // Some starts are cut short while they are about to say what they found.
+        // Some starts are interrupted just as they record the loss.
         match sim::below(2) {
             0 => rt::sleep(Duration::from_micros(sim::below(3000))).await,
             _ => pause(20, 100).await,
@@ -86,7 +85,7 @@ pub async fn forgotten_tail(cluster: &Rc<Cluster>) -> Option<()> {
     completed
 }
 
-/// Takes the power from any subset while one node stays away: the other two have to elect a leader.
+/// Reboots a random subset while one node stays down: the other two must elect a leader.
 pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     if !all_are_voters(cluster) {
         return None;
@@ -112,9 +111,9 @@ pub async fn power_loss(cluster: &Rc<Cluster>) -> Option<()> {
     Some(())
 }
 
-/// Holds back that an entry is on its leader's disk, and one node's answer to it, until the other
-/// one leads and is written to. Then the disk comes to an end, so that the old leader commits the
-/// entry and says so; then that answer comes. Who reads there must not get what was before.
+/// Stalls the leader's sync of an entry and delays one follower's response to it, until a new leader has taken writes.
+/// Then the sync completes, so the old leader commits the entry and announces that; then the delayed response arrives.
+/// Reads on the old leader must not return stale values.
 pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worker) -> Option<()> {
     let leader = leader(cluster)?;
     if !all_are_voters(cluster) {
@@ -147,8 +146,8 @@ pub async fn late_response(cluster: &Rc<Cluster>, reader: &impl Fn(u64) -> Worke
     completed
 }
 
-/// Takes the disks of all nodes but two at once. The one that has most begins a new cluster, in which the other
-/// one has no say, though it comes back with all that it had.
+/// Wipes all nodes but two at once. The most up-to-date one runs a forced recovery. The other returns with its old
+/// data, and must have no influence on the new cluster.
 pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     if !all_are_voters(cluster) {
         return None;
@@ -169,7 +168,7 @@ pub async fn lost_majority(cluster: &Rc<Cluster>) -> Option<()> {
     }
     let restart = |one: &Rc<Machine>| restart_later(cluster, one, 1000);
     lost.into_iter().for_each(restart);
-    // Where another one was back early, those two were a majority.
+    // Recovery is refused if another node came back early, so that the two formed a majority.
     recovered.ok()?;
     pause(1000, 4000).await;
     if old.is_leader() {
@@ -186,7 +185,7 @@ fn leader(cluster: &Cluster) -> Option<Rc<Machine>> {
     cluster.machines.iter().find(|one| one.is_leader()).cloned()
 }
 
-/// Reads the keys that were asked for last, each over a connection of its own.
+/// Reads the most recently used keys, each over its own connection.
 fn read_at(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
     let history = reader(machine.number).history;
     let registers = history.registers.borrow();
@@ -197,7 +196,7 @@ fn read_at(machine: &Rc<Machine>, reader: &impl Fn(u64) -> Worker) {
         };
         let reader = reader(machine.number);
         rt::spawn(async move {
-            // A replaced leader may refuse; what it answers is in the history.
+            // A deposed leader may reject the read; any value it returns is recorded in the history.
             let _ = reader.read_register(&session, key).await;
         });
     }

@@ -1,4 +1,4 @@
-//! The seeds that every change runs, those that have failed before, and longer runs.
+//! The default seeds, regression seeds, and long runs.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,21 +14,20 @@ use crate::record::Counts;
 use crate::run::{Outcome, Plan};
 use crate::{disasters, splits, swarm};
 
-/// Seeds that every change runs.
+/// The number of seeds in a default test run.
 const SEEDS: u64 = 200;
 
-/// Seeds that it runs with reads by lease.
+/// The number of seeds with lease reads.
 const LEASE_SEEDS: u64 = 30;
 
-/// Seeds that it runs with a witness, or with zones.
+/// The number of seeds with a witness or with zones.
 const WITNESS_SEEDS: u64 = 40;
 
-/// Of all requests under faults, as many have to be acknowledged (the seeds that every change runs:
-/// 98.9 %).
+/// The minimum share of acknowledged requests over all seeds. The default seeds reach 98.9 %.
 const ACKNOWLEDGED_PERCENT: u64 = 95;
 
-/// Of each seed's, so many, and at least so many in number: where nobody serves, clients wait
-/// instead of being refused much (the worst of 545 seeds: 90 %, and 169).
+/// The minimum share and number of acknowledged requests per seed. The number matters because clients of an unavailable
+/// cluster mostly wait rather than fail. The worst of 545 seeds had 90 % and 169.
 const SEED_ACKNOWLEDGED_PERCENT: u64 = 75;
 const SEED_ACKNOWLEDGED_MIN: u64 = 50;
 
@@ -44,8 +43,8 @@ fn plan(seed: u64) -> Plan {
     with_env_overrides(Plan::from_seed(seed))
 }
 
-/// The plan of a seed, narrowed as the environment asks: `QUORATE_SIM_FAULTS=Crash,Kill`,
-/// `QUORATE_SIM_DURABILITY=low`, `QUORATE_SIM_LEASE=1`. Stories are told of three nodes.
+/// Applies overrides from the environment: `QUORATE_SIM_FAULTS=Crash,Kill`, `QUORATE_SIM_DURABILITY=low`,
+/// `QUORATE_SIM_LEASE=1`. Scripted scenarios force three nodes.
 pub fn with_env_overrides(mut plan: Plan) -> Plan {
     if let Ok(names) = std::env::var("QUORATE_SIM_FAULTS") {
         let fault = |name: &str| {
@@ -67,8 +66,8 @@ pub fn with_env_overrides(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Runs seeds on all cores of this machine: each has to hold, and all together have to be served, but
-/// where they are too few to say so or the faults are chosen.
+/// Runs seeds on all CPUs; each must pass. Also checks overall availability, unless there are too few seeds or the
+/// environment selects the faults.
 fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> Plan + Sync) {
     let (passed, requests) = run_all(seeds, steps_max, plan, serves_under_faults);
     let is_significant = passed >= LEASE_SEEDS && std::env::var_os("QUORATE_SIM_FAULTS").is_none();
@@ -83,7 +82,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> 
     );
 }
 
-/// Runs seeds on all cores; each has to hold and to pass `judge`. Returns their number and their requests.
+/// Runs seeds on all CPUs; each must pass, and satisfy `judge`. Returns their number and request counts.
 pub fn run_all(
     seeds: std::ops::Range<u64>,
     steps_max: u64,
@@ -128,7 +127,7 @@ pub fn run_all(
     (passed, requests)
 }
 
-/// Faults make requests wait; they are no reason to refuse most of them.
+/// Faults may delay requests, but most must still succeed.
 fn serves_under_faults(outcome: Outcome) -> Result<Outcome, String> {
     let requests = outcome.requests;
     let is_available = requests.has_acknowledged(SEED_ACKNOWLEDGED_PERCENT)
@@ -149,8 +148,8 @@ fn seeds_pass() {
     run_seeds(0..env_number("QUORATE_SIM_SEEDS", SEEDS), u64::MAX, plan);
 }
 
-/// Leaders that answer reads without asking anybody. Every wall clock may jump; the clocks that
-/// leases are on run at one pace.
+/// Leaders serve reads without contacting a quorum. Wall clocks may jump, but the clocks that leases use all run at the
+/// same rate.
 #[test]
 fn seeds_pass_with_leases() {
     let by_lease = |seed| {
@@ -178,14 +177,14 @@ fn seeds_pass_with_a_witness_or_zones() {
     run_seeds(seeds, u64::MAX, with_topology);
 }
 
-/// Runs a plan that has to tell its story, and to hold.
+/// Runs a plan, which must pass and complete its scenario at least once.
 pub fn expect_scenario_passes(plan: &Plan) {
     let outcome = plan.run();
     let completed = outcome.as_ref().is_ok_and(|outcome| outcome.scenarios > 0);
     assert!(completed, "{}: {outcome:?}", describe(plan));
 }
 
-/// A leader that has been replaced takes no old answer for one to a round of reads.
+/// A deposed leader must not count an old response as confirming a read round.
 #[test]
 fn a_late_response_confirms_no_read() {
     for (seed, reads_by_lease) in [(5, false), (6, false), (13, false), (0, true), (15, true)] {
@@ -216,7 +215,7 @@ fn a_majority_elects_a_leader_after_any_reboot_at_high() {
     }
 }
 
-/// What was acknowledged is there as long as one node has it that is not lost, and old members change nothing.
+/// Acknowledged writes survive as long as one surviving node has them, and former members cannot interfere.
 #[test]
 fn a_majority_lost_for_good_is_recovered() {
     let recovered = |(seed, nodes, durability)| {

@@ -1,4 +1,4 @@
-//! Seeds in which a cluster becomes up to four groups, under load and all faults of `swarm`.
+//! Seeds in which a cluster splits into up to four groups, under load and all faults of `swarm`.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::seeds::{env_number, run_all};
 use crate::splitting::{SPLIT_FAULTS, SplitFault};
 use crate::swarm;
 
-/// Seeds that every change runs.
+/// The number of seeds in a default test run.
 const SEEDS: u64 = 12;
 
-/// Seeds among which one has to find a planted bug.
+/// A planted bug must be detected within this many seeds.
 const BUG_SEEDS: u64 = 20;
 
 /// The groups at bootstrap, and [`Setup::splits`](crate::cluster::Setup::splits).
@@ -29,7 +29,7 @@ const SHAPES: &[(u64, &[usize])] = &[
     (3, &[]),
 ];
 
-/// The plan that `seed` stands for.
+/// Derives a plan from `seed`.
 pub fn plan(seed: u64) -> Plan {
     let (mut plan, mut rng) = (swarm::plan(seed), StdRng::seed_from_u64(!seed));
     let setup = &mut plan.setup;
@@ -80,7 +80,7 @@ fn a_fault_free_split_leaves_no_request_uncertain() {
     }
 }
 
-/// Some seed has to expose `bug` with `symptom`, without the checks of the disks, and to hold without the bug.
+/// Some seed must expose `bug` with `symptom`, with disk checks off, and must pass without the bug.
 fn expect_found(bug: Bug, plan: impl Fn(u64) -> Plan, symptom: &str) {
     let found = (0..BUG_SEEDS).find_map(|seed| {
         let mut plan = plan(seed);

@@ -1,4 +1,4 @@
-//! Splits during a run: the operators who ask for them, faults aimed at them, and what they have to end in.
+//! Splits during a run: the simulated operators that request them, faults aimed at them, and the check of the result.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,12 +16,12 @@ use crate::outages::later;
 use crate::ownership::{SplitEvent, Stage};
 use crate::workload::Worker;
 
-/// A fault at some moment of a split.
+/// A fault injected at a stage of a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SplitFault {
     Kill,
     Crash,
-    /// The victims hear nobody, or nobody hears them, or both.
+    /// The victims cannot receive, cannot send, or both.
     Partition,
     Stall(Device),
     Pause,
@@ -56,20 +56,21 @@ pub const SPLIT_FAULTS: &[SplitFault] = &[
     SplitFault::Remove,
 ];
 
-/// What the tasks of this module share.
+/// State shared by this module's tasks.
 pub struct Splitter {
     pub cluster: Rc<Cluster>,
     pub faults: Vec<SplitFault>,
     pub stop: Rc<Cell<bool>>,
     /// Counts the tasks that the end of a run waits for.
     pub clients: Rc<Cell<u64>>,
-    /// Makes a client of a machine.
+    /// Creates a client for a machine.
     pub worker: Box<dyn Fn(u64) -> Worker>,
     pub global_clients: Rc<GlobalClients>,
 }
 
 impl Splitter {
-    /// Starts an operator for each split, the ambushes, the bystanders, and a pipelining client on each machine.
+    /// Starts an operator for each split, the fault injector, the global clients, and a pipelining client on each
+    /// machine.
     pub fn start(self: Rc<Self>) {
         for cohort in 1..=self.cluster.setup.splits.len() {
             self.spawn(self.clone().operate(cohort));
@@ -100,7 +101,8 @@ impl Splitter {
         self.spawn(Rc::new((self.worker)(machine)).run_pipelines(count, think_ms));
     }
 
-    /// Starts the machines of `cohort` once their group exists, and asks for their split until they have their slots.
+    /// Starts the machines of `cohort` once their parent group exists, and retries their split until they own their
+    /// slots.
     pub async fn operate(self: Rc<Self>, cohort: usize) {
         let cluster = &self.cluster;
         let splits = &cluster.entries.splits;
@@ -200,7 +202,7 @@ impl Splitter {
     }
 }
 
-/// Leaves the nodes of an aborted split to themselves for a while, and then has them join again with empty disks.
+/// Lets the nodes of an aborted split run for a while, then wipes them and has them rejoin.
 async fn start_over(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
     pause(0, 3000).await;
     let splits = &cluster.entries.splits;
@@ -215,7 +217,7 @@ async fn start_over(cluster: &Rc<Cluster>, cohort: &[Rc<Machine>]) {
     pause(300, 1000).await;
 }
 
-/// `at` is the machine on which the split has moved on.
+/// Injects `fault` on `victim`. `at` is the machine on which the split reached its stage.
 fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u64) {
     let (number, Some(process)) = (victim.number, victim.process()) else {
         return;
@@ -250,7 +252,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
         }),
         SplitFault::Abandon => {
             cluster.kill(victim);
-            // Nothing else starts it meanwhile, not even the end of the run.
+            // Marking the machine as a spare keeps it down, even at the end of the run.
             victim.is_spare.set(true);
             let (cluster, victim) = (cluster.clone(), victim.clone());
             return rt::spawn(async move {
@@ -259,7 +261,7 @@ fn inject(cluster: &Rc<Cluster>, fault: SplitFault, victim: &Rc<Machine>, at: u6
                 restart_later(&cluster, &victim, 100);
             });
         }
-        // Only while the leader has it marked: otherwise the removal is an ordinary one, and succeeds.
+        // Only while the leader has the node marked as leaving: otherwise it is an ordinary removal, and succeeds.
         SplitFault::Remove => {
             let (cluster, id) = (cluster.clone(), victim.node_id());
             on_node(&cluster.machine(at).clone(), move |running| async move {

@@ -1,7 +1,7 @@
 //! Swarm testing: each seed draws its own topology, levels and mix of faults, and the faults overlap.
 //!
-//! A quorum may be down for most of such a run, so these seeds are held to safety and to recovery once
-//! the faults end. `seeds.rs` holds runs with one fault at a time to availability as well.
+//! A quorum may be down for most of such a run, so these seeds check only safety and recovery once the faults end.
+//! `seeds.rs` injects one fault at a time, and also checks availability.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::nemesis::{ALL, Fault, OUTAGES};
 use crate::run::Plan;
 use crate::seeds::{env_number, run_all, with_env_overrides};
 
-/// Seeds that every change runs.
+/// The number of seeds in a default test run.
 const SEEDS: u64 = 200;
 
-/// The plan that `seed` stands for.
+/// Derives a plan from `seed`.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed);
     let (shards, dedicated) = (rng.random_range(1..=4), rng.random_ratio(1, 3));
@@ -72,7 +72,7 @@ fn swarm_at_length() {
     run_all(first..u64::MAX, steps_max, plan, Ok);
 }
 
-/// The seeds of `swarm_seeds_pass`, in order, have to expose `bug` with one of `symptoms`.
+/// One of the seeds of `swarm_seeds_pass` must expose `bug` with one of `symptoms`.
 fn expect_found(bug: Bug, symptoms: &[&str]) {
     let found = (0..SEEDS).find_map(|seed| {
         let bug = Some(bug);

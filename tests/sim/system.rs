@@ -1,7 +1,6 @@
-//! What `std` asks of the system, answered from the simulation: the clocks, and randomness.
+//! Routes `std`'s clocks and randomness to the simulation.
 //!
-//! The definitions here take the place of libc's for this program. A thread that runs no simulation
-//! gets the kernel's answers.
+//! These definitions override libc's in this binary. A thread that runs no simulation falls through to the kernel.
 
 use quorate::rt::sim;
 
@@ -21,12 +20,12 @@ extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -
         _ => None,
     };
     match ns {
-        // SAFETY: the caller's pointer is as clock_gettime(2) asks.
+        // SAFETY: the caller passes a valid pointer, as clock_gettime(2) requires.
         Some(ns) => unsafe {
             *time = timespec(ns);
             0
         },
-        // SAFETY: the caller's own arguments.
+        // SAFETY: the caller's arguments are passed on unchanged.
         None => unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int },
     }
 }
@@ -35,10 +34,10 @@ extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -
 #[unsafe(no_mangle)]
 extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: libc::c_uint) -> isize {
     if sim::now_ns().is_none() {
-        // SAFETY: the caller's own arguments.
+        // SAFETY: the caller's arguments are passed on unchanged.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as isize };
     }
-    // SAFETY: the caller's buffer is as getrandom(2) asks.
+    // SAFETY: the caller passes a valid buffer, as getrandom(2) requires.
     let bytes = unsafe { std::slice::from_raw_parts_mut(buffer, length) };
     for chunk in bytes.chunks_mut(8) {
         let random = sim::random_u64().to_le_bytes();

@@ -1,4 +1,4 @@
-//! What clients ask, over and over, and how they take the answers.
+//! The clients' random requests, and how their replies are recorded.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,21 +12,20 @@ use crate::history::{Event, Kind, MicroOp};
 use crate::record::{Generations, History, KEYS, KeyOp, KeyRequest, Popped, StreamDelivery};
 use crate::reply::Reply;
 
-/// How long a client waits before it takes a request for lost. A node that runs has answered by
-/// then, in the worst case that it does not know what became of it.
+/// A running node must reply within this time, if only with `UNCERTAIN`.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// One client, on whatever node it finds, until `stop`.
+/// A client that sends requests until `stop`, mostly to the machine `home`.
 pub struct Worker {
     pub cluster: Rc<Cluster>,
     pub history: Rc<History>,
     pub home: u64,
     pub stop: Rc<Cell<bool>>,
-    /// Who it is in the history: another one after each request whose end is not known.
+    /// The client's id in the history. It changes after each request with an unknown outcome.
     pub id: u64,
 }
 
-/// Why a request brought nothing: `Fail` or `Info`, and in words.
+/// A request that failed (`Fail`) or whose outcome is unknown (`Info`).
 pub struct RequestError {
     pub kind: Kind,
     pub reason: String,
@@ -41,7 +40,7 @@ impl RequestError {
     }
 }
 
-/// What a reply says of a request.
+/// Classifies a reply as success, definite failure or unknown outcome. An unexpected error raises an alarm.
 pub fn classify(
     cluster: &Cluster,
     reply: Result<Reply, String>,
@@ -72,7 +71,7 @@ pub fn classify(
     }
 }
 
-/// Such commands are not forwarded to another group.
+/// Blocking commands are not forwarded to another group.
 fn blocks(request: &str) -> bool {
     request.starts_with("BLPOP") || request.contains(" BLOCK ")
 }
@@ -131,7 +130,7 @@ impl Worker {
         }
     }
 
-    /// Whoever asked for what nobody knows the end of asks no more.
+    /// Takes a new id, because a client whose request has an unknown outcome may not issue another in the history.
     pub fn take_new_id(&mut self) {
         self.id = 1000 + self.history.unique();
     }
@@ -145,7 +144,7 @@ impl Worker {
         rt::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// Asks, and takes the last reply.
+    /// Sends `requests` and classifies the last reply.
     pub async fn request(
         &self,
         session: &Session,
@@ -157,7 +156,7 @@ impl Worker {
         classify(&self.cluster, reply, request)
     }
 
-    /// A node that runs answers every request.
+    /// Raises an alarm if a running node did not reply.
     pub fn expect_reply(&self, session: &Session, request: &str, reply: &Result<Reply, String>) {
         if let Err(reason) = reply
             && session.is_alive()
@@ -168,7 +167,7 @@ impl Worker {
         }
     }
 
-    /// The name of a key that is used with others of its generation: among groups, they share a slot.
+    /// The name of a key for multi-key commands. In a partitioned cluster, the keys of a generation share a slot.
     fn key_name(&self, kind: char, key: u64) -> String {
         match self.cluster.setup.is_partitioned() {
             true => format!("{kind}{key}{{{kind}{}}}", key / KEYS),
@@ -210,7 +209,7 @@ impl Worker {
         reply.map(drop)
     }
 
-    /// A key of those that are in use.
+    /// A random key of `generation`.
     fn random_key(generation: u64) -> u64 {
         generation * KEYS + sim::below(KEYS)
     }
@@ -226,7 +225,7 @@ impl Worker {
         self.record_register(session, key, &request, op).await
     }
 
-    /// Asks for a key, and records it.
+    /// Sends a single-key request and records it.
     pub async fn record_register(
         &self,
         session: &Session,
@@ -309,7 +308,7 @@ impl Worker {
         .await
     }
 
-    /// Pushes to queues, and pops: some wait for an element.
+    /// Pushes to a queue, or pops with `BLPOP`.
     async fn queue_op(&self, session: &Session) -> Result<(), RequestError> {
         let generation = self.history.generations().queues;
         let (one, other) = (Self::random_key(generation), Self::random_key(generation));
@@ -340,7 +339,7 @@ impl Worker {
         .await
     }
 
-    /// Asks for something of queues, and records it: of all `keys` but where the reply names one.
+    /// Sends a queue request. Records it for the key that the reply names, or else for all `keys`.
     async fn record_queue(
         &self,
         session: &Session,
@@ -378,8 +377,7 @@ impl Worker {
         reply.map(drop)
     }
 
-    /// Adds to a stream, or reads it for a group, under the client's own name: what is new, or what it has not
-    /// acknowledged.
+    /// Adds to a stream, or reads new or pending entries as this client's consumer in the group.
     async fn stream_op(&self, session: &Session) -> Result<(), RequestError> {
         let key = sim::below(KEYS);
         let consumer = format!("GROUP g c{}", self.id);
@@ -418,7 +416,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Only the last of a number's keys is acknowledged, which speaks for the others if they are in its slot.
+    /// Only the reply for the last of a number's keys is checked. It implies the others only if they share its slot.
     fn cache_key(&self, number: u64, part: u64) -> String {
         match self.cluster.setup.is_partitioned() {
             true => format!("{{c{number}}}:{part}"),
@@ -426,7 +424,7 @@ impl Worker {
         }
     }
 
-    /// Sets keys that may go for want of room, or looks for one that was set.
+    /// Sets evictable keys, or reads one that was set.
     async fn cache_op(&self, session: &Session) -> Result<(), RequestError> {
         let cached = self.history.cached.borrow().last().copied();
         let (Some(number), true) = (cached, sim::below(2) == 0) else {
@@ -450,7 +448,7 @@ impl Worker {
         self.history.count(kind_of(&reply));
         match reply? {
             Reply::Nil if self.cluster.setup.is_memory_full => self.history.record_eviction(),
-            // It may have been lost with a disk.
+            // The key may have been lost in a power failure.
             Reply::Nil if !self.cluster.setup.is_durable() => {}
             Reply::Text(text) if text == number.to_string() => {}
             other => self.cluster.alarm(format!("{request}: {other:?}")),
@@ -469,7 +467,7 @@ impl Worker {
         self.record_strings(session, keys.map(part).collect()).await
     }
 
-    /// Writes or reads texts, all in one request.
+    /// Sends one `MSET` or `MGET` and records it.
     async fn record_strings(
         &self,
         session: &Session,
@@ -547,7 +545,7 @@ impl Worker {
             .await
     }
 
-    /// Reads what is left of a queue.
+    /// Reads a queue's remaining elements.
     pub async fn read_queue(&self, session: &Session, key: u64) -> Result<(), RequestError> {
         let request = format!("LRANGE {} 0 -1", self.key_name('q', key));
         self.record_queue(session, &[key], &request, |reply| {
@@ -568,7 +566,7 @@ impl Worker {
             .await
     }
 
-    /// Reads all texts of one generation.
+    /// Reads all string keys of one generation.
     pub async fn read_strings(
         &self,
         session: &Session,

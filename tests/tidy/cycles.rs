@@ -1,16 +1,16 @@
-//! No circle of imports crosses a folder.
+//! No import cycle crosses a folder boundary.
 //!
-//! Files of one folder may name each other as they like. A folder and its siblings, files and folders
-//! alike, stand in an order: whoever reads one can leave out those above it.
+//! Files in one folder may import each other freely. A subfolder must not be in a cycle with its siblings, so that it
+//! can be read without those that depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::source::{Source, report, sources};
 
-/// Who names whom, among the entries of one folder.
+/// The imports among the entries of one folder.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-/// The module path of a file below `src/`; that of a folder for its own file.
+/// The module path of a file below `src/`. A folder's module file has the folder's path.
 fn module_path(file: &Source) -> Vec<String> {
     let path = file.path.trim_start_matches("src/").trim_end_matches(".rs");
     let mut parts: Vec<String> = path.split('/').map(String::from).collect();
@@ -18,7 +18,7 @@ fn module_path(file: &Source) -> Vec<String> {
     parts
 }
 
-/// The paths that a file names, from the crate's root on; names behind `{` once for each.
+/// The paths that a file refers to, from the crate root, with `{..}` groups expanded.
 fn referenced_paths(file: &Source) -> Vec<Vec<String>> {
     let module = module_path(file);
     let text: Vec<&str> = file
@@ -52,7 +52,7 @@ fn referenced_paths(file: &Source) -> Vec<Vec<String>> {
     found
 }
 
-/// `a::b::{C, d::E}` as `a::b::C` and `a::b::d`.
+/// Expands `a::b::{C, d::E}` to `a::b::C` and `a::b::d`.
 fn expand_group(rest: &str) -> Vec<Vec<String>> {
     let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
     let path = &rest[..end.unwrap_or(rest.len())];
@@ -72,7 +72,7 @@ fn expand_group(rest: &str) -> Vec<Vec<String>> {
     names.collect()
 }
 
-/// Where the names that a folder hands on come from: `pub use queue::Queue` makes `Queue` -> `queue`.
+/// Maps a folder's re-exports to their modules: `pub use queue::Queue` gives `Queue` -> `queue`.
 fn reexports(folder: &Source) -> BTreeMap<String, String> {
     let text: Vec<&str> = folder.lines().map(|(_, line)| line.trim()).collect();
     let text = text.join(" ");

@@ -11,7 +11,7 @@ const OTHER_DOCUMENTS: &[&str] = &["ARCHITECTURE.md", "README.md", "perf/README.
 /// The most words that a document may have, as `wc -w` counts them.
 const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1000), ("ARCHITECTURE.md", 1799)];
 
-/// Endings of files of this repository, of those that prose speaks of.
+/// Extensions of the repository files that documents mention.
 const EXTENSIONS: &[&str] = &[".rs", ".md", ".toml", ".py"];
 
 fn root() -> &'static Path {
@@ -135,7 +135,7 @@ fn files_named_in_comments_exist() {
     report("comments name what is not there", violations);
 }
 
-/// What stands between backticks in a line.
+/// The spans between backticks in a line.
 fn quoted(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
@@ -195,8 +195,7 @@ fn anchors(text: &str) -> Vec<String> {
     found
 }
 
-/// Whether a word names a file or folder of the repository: by how it ends, or by the folder in
-/// which it begins.
+/// Whether a word looks like a repository path, by its extension or its first folder.
 fn is_path(word: &str, bases: &[PathBuf]) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
     let Some((folder, _)) = word.split_once('/') else {

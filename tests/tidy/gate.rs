@@ -1,4 +1,4 @@
-//! The gate counts what really ran.
+//! Tests how `scripts/test` counts passes, failures and skips.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Modules import downward only, and a library stays behind its seam.
+//! Modules import only from lower layers, and some libraries are confined to specific modules.
 
 use crate::source::{report, sources};
 
@@ -58,7 +58,7 @@ const RANKS: &[(&str, u32)] = &[
     ("mimalloc", 15),
 ];
 
-/// The same for what lies in `src/node/`.
+/// The ranks within `src/node/`.
 const NODE_RANKS: &[(&str, u32)] = &[
     ("raft_status", 0),
     ("order", 1),
@@ -70,10 +70,10 @@ const NODE_RANKS: &[(&str, u32)] = &[
     ("event_loop", 7),
 ];
 
-/// Pairs of one rank that only tests join: the way of an image from a shard to the disk.
+/// Imports within one rank that only tests may use, to follow an image from a shard to the disk.
 const TESTS_ONLY: &[(&str, &str)] = &[("checkpoint", "keyspace")];
 
-/// Libraries, and where they may be named.
+/// Libraries, and the paths that may use them.
 const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     ("glommio", &["src/rt/"]),
     ("openraft", &["src/raft/"]),
@@ -94,7 +94,7 @@ fn rank_among(ranks: &[(&str, u32)], module: &str) -> Option<u32> {
     found.map(|(_, rank)| *rank)
 }
 
-/// The modules that a line names behind `crate::` (or `quorate::`, in `main.rs`).
+/// The modules that a line names after `crate::` (or `quorate::`, in `main.rs`).
 fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
     let mut found = Vec::new();
     for (at, _) in line.match_indices(root) {
@@ -144,7 +144,7 @@ fn modules_import_downward() {
             }
             for target in referenced_modules(line, root) {
                 let in_tests = file.is_test() && TESTS_ONLY.contains(&(module, target));
-                // What is no module is a macro or an item of the crate's root.
+                // A name without a rank is a macro or an item of the crate root.
                 let Some(other) = rank(target) else { continue };
                 if target != module && other >= rank_of_file && !in_tests {
                     violations.push(format!(
@@ -212,7 +212,7 @@ fn libraries_are_confined_to_their_modules() {
     report("libraries named outside their modules", violations);
 }
 
-/// Whether `library::` stands in the line as a path of its own.
+/// Whether the line has a path that starts with `library::`.
 fn uses_library(line: &str, library: &str) -> bool {
     line.match_indices(library).any(|(at, _)| {
         let before = line[..at].chars().next_back();

@@ -1,4 +1,4 @@
-//! What must not be there, and what must stand beside what is.
+//! Banned names and constructs, and required comments.
 
 use crate::source::{Source, report, sources};
 
@@ -7,10 +7,10 @@ const BANNED_NAMES: &[&str] = &[
     "utils", "util", "common", "helpers", "helper", "manager", "misc",
 ];
 
-/// Words that end the process.
+/// Constructs that are banned in product code.
 const PANICS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "dbg!("];
 
-/// Places where a panic was looked at and is right: the file, a part of the line, and why.
+/// Reviewed panics: the file, a part of the line, and the justification.
 const PANICS_REVIEWED: &[(&str, &str, &str)] = &[(
     "src/log/segment/state.rs",
     "a record was written where index {expected} should be",
@@ -56,7 +56,7 @@ const RUNNER: &str = "src/command/runner.rs";
 #[test]
 fn only_the_runner_calls_handlers() {
     let (mut calls, mut violations) = (0, Vec::new());
-    // Below `command` there are handlers of other things.
+    // In layers below `command`, `.handler` means something else.
     let checked_modules = [
         "command",
         "shard",
@@ -120,7 +120,7 @@ fn needs_reason(line: &str) -> bool {
     code.contains("unsafe {") || code.contains("unsafe impl") || code.trim_end().ends_with("unsafe")
 }
 
-/// Whether the comment right above the statement (its first lines may lie in between) says it.
+/// Whether a `SAFETY:` comment precedes the line, with at most four lines of the statement in between.
 fn has_reason(above: &[&str]) -> bool {
     let mut between = 0;
     for line in above.iter().rev() {
@@ -150,7 +150,7 @@ fn every_mod_rs_has_a_header_comment() {
             .lines()
             .take_while(|line| line.starts_with("//!"))
             .count();
-        // Folders of `src/` itself have invariants to tell; deeper ones at least a purpose.
+        // Top-level folders must state their invariants; deeper ones at least their purpose.
         let enough = if depth(&file) == 2 { 5 } else { 1 };
         if prose < enough {
             violations.push(format!("{}: {prose} lines of prose", file.path));

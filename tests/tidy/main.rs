@@ -1,8 +1,7 @@
-//! The house rules that a machine can check (ARCHITECTURE.md, "Layers").
+//! Checks of the repository's conventions (ARCHITECTURE.md, "Layers").
 //!
-//! Each test reads the tree as text and lists every place that breaks its rule. The tables at the
-//! head of each file are the rules: change one together with ARCHITECTURE.md, in a commit that
-//! says why.
+//! Each test reads the tree as text and lists every violation of its rule. The tables at the top of each file define
+//! the rules: change one together with ARCHITECTURE.md, in a commit that says why.
 
 mod cycles;
 mod docs;

@@ -1,4 +1,4 @@
-//! Files and functions that fit a head.
+//! Length limits for files and functions.
 
 use crate::source::{report, sources};
 
@@ -8,7 +8,7 @@ const FILE_LINES_MAX: usize = 1000;
 /// Lines of a function, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 90;
 
-/// Functions that are one table or one `match` with an arm for each command, and read better whole.
+/// Exempt functions: a single table, or a `match` with one arm per command, that reads better unsplit.
 const LONG_FUNCTIONS: &[(&str, &str)] = &[];
 
 #[test]

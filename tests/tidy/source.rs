@@ -1,10 +1,10 @@
-//! The tree as text.
+//! Reads the source tree as text.
 
 use std::path::{Path, PathBuf};
 
 /// One source file.
 pub struct Source {
-    /// From the repository's root, with `/`.
+    /// Relative to the repository root, with `/` as separator.
     pub path: String,
     pub text: String,
 }
@@ -18,7 +18,7 @@ impl Source {
             .map(|(at, line)| (at + 1, line))
     }
 
-    /// The lines that are code of the product: no comments, nothing from `#[cfg(test)]` on.
+    /// The lines of product code: no comments, and nothing from the test module on.
     pub fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let whole_file = !self.is_test();
         let end = self.test_module_line().unwrap_or(usize::MAX);
@@ -27,7 +27,7 @@ impl Source {
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 
-    /// Where the file's own tests begin: at the `#[cfg(test)]` in front of an inline module.
+    /// The line of the `#[cfg(test)]` that starts the file's inline test module.
     fn test_module_line(&self) -> Option<usize> {
         let lines: Vec<&str> = self.text.lines().collect();
         let is_module = |line: &str| {
@@ -39,7 +39,7 @@ impl Source {
         Some(at + 1)
     }
 
-    /// Whether the whole file is tests: by its name, or because its folder is.
+    /// Whether the whole file is test code, by its name or its folder.
     pub fn is_test(&self) -> bool {
         let name = self.path.rsplit('/').next().unwrap_or_default();
         name == "tests.rs"
@@ -57,7 +57,7 @@ impl Source {
     }
 }
 
-/// Folders and files of `src/` that are compiled for tests only, feature `sim` among them.
+/// Folders and files of `src/` that are compiled only for tests or the feature `sim`.
 const TEST_FOLDERS: &[&str] = &[
     "src/checkpoint/simulated.rs",
     "src/command/golden/",
@@ -104,7 +104,7 @@ fn walk(folder: &Path, paths: &mut Vec<PathBuf>) {
     }
 }
 
-/// Fails with one line for each place that breaks a rule.
+/// Fails with one line for each violation of `rule`.
 pub fn report(rule: &str, mut violations: Vec<String>) {
     violations.sort();
     assert!(

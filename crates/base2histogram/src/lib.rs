@@ -1,7 +1,7 @@
-//! The histogram that openraft keeps of its own work, in 2 KB.
+//! A 2 KB replacement for the histogram that openraft uses for its statistics.
 //!
-//! The crate of this name from crates.io makes tables for 16 widths when the first histogram is made: 26 MB
-//! that nobody reads. What openraft calls is here with the same names and meaning, and nothing else.
+//! The crates.io crate of this name builds lookup tables for 16 widths on first use: 26 MB that are never read. This
+//! crate has only what openraft calls, with the same names and meaning.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -9,10 +9,10 @@ use std::marker::PhantomData;
 /// Buckets between a power of two and the next.
 const STEPS: usize = 4;
 
-/// Values below [`STEPS`] have a bucket each; above, so do the steps of every power of two.
+/// One bucket for each value below [`STEPS`], then [`STEPS`] buckets for each power of two.
 const BUCKETS: usize = STEPS * 63;
 
-/// Counts of values, each within a quarter of itself.
+/// A histogram with a relative error of at most 25 %.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Vec<u64>,
@@ -60,12 +60,12 @@ impl<T> Histogram<T> {
         self.counts[bucket(value)] += count;
     }
 
-    /// Values counted.
+    /// The number of recorded values.
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// The value below which so many of a thousand are, rounded down to its bucket; 0 where there is none.
+    /// The quantile `share / 1000`, rounded down to its bucket; 0 if the histogram is empty.
     fn permille(&self, share: u64) -> u64 {
         let wanted = (self.total() * share).div_ceil(1000).max(1);
         let mut seen = 0;
@@ -91,7 +91,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// How many values there are, and below which so many percent of them are.
+/// The number of samples and their percentiles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -112,7 +112,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Several histograms as text, a line each.
+/// Formats several histograms, one per line.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart(Vec<(String, PercentileStats)>);
 

@@ -10,9 +10,9 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use prost::Message;
 use tokio::net::TcpStream;
 
-/// A message's compression flag and length, ahead of it.
+/// The gRPC message prefix: a compression flag and the length.
 const HEAD_BYTES: usize = 5;
-/// More than all calls in flight may answer: no call waits for flow control.
+/// Larger than all responses in flight, so that no call waits for flow control.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// One HTTP/2 connection; clones share it.
@@ -31,7 +31,8 @@ pub struct Endpoint {
 }
 
 impl Connection {
-    /// Connects and greets; a task of the current [`tokio::task::LocalSet`] drives the connection.
+    /// Connects and completes the HTTP/2 handshake. A task on the current [`tokio::task::LocalSet`] drives the
+    /// connection.
     ///
     /// # Errors
     /// When the server refuses, or does not speak HTTP/2.
@@ -48,7 +49,7 @@ impl Connection {
             .handshake(socket)
             .await
             .map_err(|error| failed(&error))?;
-        // A broken connection shows in the calls on it.
+        // Connection errors surface in the calls.
         tokio::task::spawn_local(async move { drop(connection.await) });
         Ok(Self { requests, address })
     }
@@ -56,7 +57,7 @@ impl Connection {
     /// The method at `path`, such as `/etcdserverpb.KV/Put`.
     ///
     /// # Errors
-    /// When `path` is no path.
+    /// If `path` is not a valid URI path.
     pub fn endpoint(&self, path: &str) -> Result<Endpoint, String> {
         let uri = format!("http://{}{path}", self.address);
         let fixed = [("content-type", "application/grpc"), ("te", "trailers")];
@@ -75,10 +76,10 @@ impl Connection {
 }
 
 impl Endpoint {
-    /// Calls with `message` and reads the answer.
+    /// Sends `message` and decodes the response.
     ///
     /// # Errors
-    /// A broken connection, any gRPC status but 0, or an answer that is none.
+    /// A broken connection, a non-zero gRPC status, or a malformed response.
     pub async fn call<Answer: Message + Default>(
         &mut self,
         message: &impl Message,
@@ -115,7 +116,7 @@ impl Endpoint {
         }
         let payload = read(&mut body).await?;
         let trailers = body.trailers().await.map_err(|error| error.to_string())?;
-        // An error without an answer has its status in the head.
+        // An error without a body has its status in the headers.
         check_status(trailers.as_ref().unwrap_or(&head.headers))?;
         unframe(&payload)
     }
@@ -128,7 +129,7 @@ async fn read(body: &mut RecvStream) -> Result<Bytes, String> {
         body.flow_control()
             .release_capacity(part.len())
             .map_err(|error| error.to_string())?;
-        // As a rule there is one part.
+        // Usually there is only one part.
         whole = match whole.is_empty() {
             true => part,
             false => [whole, part].concat().into(),
@@ -152,7 +153,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
     }
 }
 
-/// `message` behind its head.
+/// Encodes `message` with its gRPC prefix.
 pub(super) fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut framed = BytesMut::with_capacity(HEAD_BYTES + length);

@@ -1,10 +1,10 @@
-//! What is said to etcd: the messages of its `rpc.proto` and `kv.proto` (v3), by field number, as
-//! far as they are used here. Fields left out are skipped by protobuf's own rules.
+//! The subset of etcd's v3 messages (`rpc.proto` and `kv.proto`) that this client uses. Protobuf skips the fields that
+//! are left out.
 
 /// `etcdserverpb.ResponseHeader`
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
-    /// Of the whole store after the request; never 0.
+    /// The store's revision after the request; never 0.
     #[prost(int64, tag = "3")]
     pub revision: i64,
 }
@@ -57,7 +57,7 @@ pub struct RequestOp {
     pub request_put: Option<PutRequest>,
 }
 
-/// `etcdserverpb.TxnRequest` without conditions: `success` is what happens.
+/// `etcdserverpb.TxnRequest` without conditions, so `success` always runs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnRequest {
     #[prost(message, repeated, tag = "2")]

@@ -1,17 +1,16 @@
 //! Closed loop against etcd, in its own protocol: gRPC over persistent HTTP/2 connections.
 //!
-//! A given number of calls is always in flight, spread evenly over the connections; an answer is
-//! followed by the next call. One thread that sleeps when nothing comes, messages written by hand
-//! (no code generated from etcd's `.proto` files), so that little of the machine that client and
-//! servers share is spent here.
+//! A fixed number of calls is always in flight, spread evenly over the connections. The client shares its machine with
+//! the servers, so it is kept light: one thread that sleeps when idle, and minimal message definitions instead of code
+//! generated from etcd's `.proto` files.
 //!
 //! Invariants
-//! - What counts is an answer with gRPC status 0 that says what it must: a put the store's new
-//!   revision, a get the one value that belongs to the key.
+//! - A call counts only with gRPC status 0 and the right content: the store's new revision for a put, the key's value
+//!   for a get.
 //! - Keys and values are those of the Redis loads ([`crate::command::value_of`]).
 //!
-//! Not done here: TLS and authentication, which the measured clusters do without; finding the
-//! leader, which is the runner's business.
+//! Not supported: TLS and authentication, which the measured clusters do not use, and finding the leader, which the
+//! runner does.
 
 mod call;
 mod messages;
@@ -35,10 +34,10 @@ use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, 
 
 /// Keys of one transaction of a preload; etcd takes 128 operations at most.
 const PRELOAD_KEYS: u64 = 100;
-/// How long answers still due after the window are waited for.
+/// How long to wait for outstanding responses after the window.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the calls do.
+/// The kind of call to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// A put of a random key.
@@ -72,7 +71,7 @@ impl Command {
     }
 }
 
-/// How to load.
+/// The parameters of a run.
 pub struct Plan {
     pub address: SocketAddr,
     pub connections: usize,
@@ -82,18 +81,18 @@ pub struct Plan {
     pub keys: u64,
     pub value_bytes: usize,
     pub warm_up: Duration,
-    /// Not for a preload, which lasts as long as there are keys.
+    /// Ignored by a preload, which runs until all keys are written.
     pub window: Duration,
     pub server_pids: Vec<u32>,
     pub seed: u64,
 }
 
-/// What the window showed.
+/// The results of the measurement window.
 pub struct Outcome {
-    /// Answers that came in the window.
+    /// Responses received in the window.
     pub replies: u64,
     pub window: Duration,
-    /// Of calls that began and ended in the window, in ns.
+    /// Latency in ns of the calls that started and ended in the window.
     pub latency: Histogram<u64>,
     pub server_cpu_ns: Option<u64>,
     pub client_cpu_ns: u64,
@@ -147,7 +146,7 @@ async fn start(
     Ok(spread.map(worker).collect())
 }
 
-/// Waits for the workers, at most `limit` where there is one.
+/// Waits for the workers, for at most `limit` if given.
 async fn finish(
     workers: Vec<JoinHandle<Result<(), String>>>,
     limit: Option<Duration>,
@@ -229,7 +228,7 @@ fn check_revision(response: &PutResponse) -> Result<(), String> {
     }
 }
 
-/// What the workers of one run share; all on one thread.
+/// State shared by the workers of one run, which are all on one thread.
 struct Shared {
     command: Command,
     keys: u64,

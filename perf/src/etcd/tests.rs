@@ -1,4 +1,4 @@
-//! The client against a server of the other half of the same HTTP/2 library.
+//! Tests the client against a mock server built on the same HTTP/2 library.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::messages::{KeyValue, PutResponse, RangeResponse, ResponseHeader};
 use super::{Command, Plan, load};
 use crate::command::value_of;
 
-/// Answers every call with `message` and `status`; without `message`, the status alone.
+/// Responds to every call with `message`, if any, and `status`.
 async fn serve(listener: TcpListener, message: Option<Bytes>, status: &'static str) {
     loop {
         let (socket, _) = listener.accept().await.unwrap();

@@ -1,12 +1,12 @@
-//! `ACL`: what the table says of it. How it gets into the catalog, and who asks what users may do:
+//! The specs of `ACL`. A user change reaches the catalog and takes effect in these steps:
 //!
 //! ```text
-//! ACL SETUSER   read by the core of the connection (`node/request/acl.rs`), which writes `__setuser`
-//! __setuser     run by every shard at its place in the log (`user_change.rs`): there is another user
-//! a request     `permission.rs` says whether its user may do that
+//! ACL SETUSER   parsed on the connection's core (`node/request/acl.rs`), which writes `__setuser`
+//! __setuser     run by every shard in log order (`user_change.rs`); updates the catalog
+//! a request     `permission.rs` checks it against its user's rules
 //! ```
 //!
-//! The rules themselves: `crate::acl`.
+//! The rules are implemented in `crate::acl`.
 
 use crate::command::spec::{Flags, Spec};
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::resp::{Args, Error, parse_double, parse_int};
 
-/// A whole number.
+/// Parses an integer.
 ///
 /// # Errors
 /// `ERR value is not an integer or out of range`
@@ -13,7 +13,7 @@ pub fn integer(argument: &[u8]) -> Result<i64, Error> {
     parse_int(argument).ok_or(Error::NOT_INTEGER)
 }
 
-/// A whole number but the lowest, so that it can be negated.
+/// Parses an integer other than `i64::MIN`, so that it can be negated.
 pub fn negatable(argument: &[u8]) -> Result<i64, Error> {
     match integer(argument)? {
         i64::MIN => Err(Error::fixed(
@@ -28,7 +28,7 @@ pub fn count(argument: &[u8]) -> Result<usize, Error> {
     at_least(0, argument, "ERR value is out of range, must be positive")
 }
 
-/// A whole number from `min` on.
+/// Parses an integer of at least `min`.
 ///
 /// # Errors
 /// `text` for anything else.
@@ -47,7 +47,7 @@ pub fn float(argument: &[u8]) -> Result<f64, Error> {
     parse_double(argument).ok_or(Error::NOT_FLOAT)
 }
 
-/// The elements of `len` that `start..=end` names, both counted from the end where negative.
+/// Resolves the inclusive range `start..=end` over `len` elements. Negative indexes count from the end.
 pub fn slice(start: i64, end: i64, len: usize) -> Range<usize> {
     let len = len as i64;
     let from_start = |index: i64| {
@@ -65,7 +65,7 @@ pub fn slice(start: i64, end: i64, len: usize) -> Range<usize> {
     start as usize..end as usize + 1
 }
 
-/// The keys behind a count of them at `at`, and the position of the argument behind them.
+/// Parses `numkeys` at index `at`. Returns the keys and the index of the argument after them.
 ///
 /// # Errors
 /// `ERR numkeys should be greater than 0`; a syntax error when there are fewer.

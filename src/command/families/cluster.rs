@@ -1,5 +1,4 @@
-//! Commands on the cluster: Redis' read-only ones, and `RAFT` for those that change it. The node
-//! answers them.
+//! Specs of Redis' read-only cluster commands, and of `RAFT`, which also changes the cluster. The node runs them.
 
 use crate::catalog::version;
 use crate::command::spec::{Category, Flags, Group, Spec};
@@ -7,7 +6,7 @@ use crate::command::spec::{Category, Flags, Group, Spec};
 use super::connection::{ADMIN, CONTAINER, HELP, session};
 use super::server::help;
 
-/// A command of the cluster group; the fields that differ are given.
+/// A base spec in the cluster group.
 const fn spec(
     id: u16,
     name: &'static str,
@@ -70,7 +69,7 @@ const SNAPSHOT: &str = "Takes a checkpoint on this node and waits for it.";
 const STATE: &str = "Returns this node's role: leader, follower, candidate, learner, down.";
 const STATS: &str = "Returns this node's view of the Raft group, as INFO raft.";
 
-/// A command that only looks.
+/// The spec of a read-only query.
 const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) where N is the number of members",
@@ -78,7 +77,7 @@ const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -
     }
 }
 
-/// A command that changes the cluster, or makes a node work.
+/// The spec of an administrative command: a membership change, a leadership transfer or a checkpoint.
 const fn raft(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         complexity: "O(N) where N is what has to be sent or written before it holds",

@@ -1,9 +1,9 @@
-//! Replies of `CONFIG GET` and `CONFIG SET`; what a change does is the node's.
+//! Parsing and replies of `CONFIG GET` and `CONFIG SET`. The node applies the effects of a change.
 
 use crate::config::{Changes, Config};
 use crate::resp::{Args, Error, Reply};
 
-/// Answers `CONFIG GET pattern ..`.
+/// The reply to `CONFIG GET pattern ..`.
 pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
     let patterns: Vec<String> = args
         .iter_from(2)
@@ -18,11 +18,11 @@ pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
     )
 }
 
-/// Carries out `CONFIG SET name value ..` on `config`: all of it, or none. What changed is to be
-/// spread to the other cores; what belongs to the whole cluster, to be proposed.
+/// Applies `CONFIG SET name value ..` to `config` atomically. The caller broadcasts the returned local changes to the
+/// other cores, and proposes the cluster-wide ones.
 ///
 /// # Errors
-/// Redis' texts; nothing is changed then.
+/// Redis' error messages. `config` is then unchanged.
 pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::SYNTAX);

@@ -2,7 +2,7 @@
 
 use crate::command::spec::{Category, Flags, Group, Keys, Route, Spec};
 
-/// A command that the core of the connection answers; the fields that differ are given.
+/// A base spec for a command that runs on the connection's core.
 pub(in crate::command) const fn session(
     id: u16,
     name: &'static str,
@@ -29,11 +29,11 @@ const fn spec(
     session(id, name, arity, flags, Group::Connection, summary)
 }
 
-/// May be sent at any time, and costs nothing.
+/// Flags of a cheap command that is allowed in any server state.
 pub(in crate::command) const QUICK: Flags = Flags::LOADING.or(Flags::STALE).or(Flags::FAST);
-/// A subcommand that reports or changes something of the connection.
+/// Flags of a subcommand that reads or changes connection state.
 pub(in crate::command) const PLAIN: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-/// A subcommand for whoever runs the server.
+/// Flags of an administrative subcommand.
 pub(in crate::command) const ADMIN: Flags = PLAIN.or(Flags::ADMIN);
 /// `HELP` of a container.
 pub(in crate::command) const HELP: Flags = Flags::LOADING.or(Flags::STALE);

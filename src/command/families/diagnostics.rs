@@ -1,5 +1,5 @@
-//! Commands that look into the node: latencies, memory, the slow log. The node answers them, but
-//! for `MEMORY USAGE`, which looks at a key.
+//! Diagnostic commands: latency, memory and the slow log. The node runs them, except those that read a key, such as
+//! `MEMORY USAGE`.
 
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
@@ -9,7 +9,7 @@ use crate::value::Digest;
 use super::connection::{ADMIN, CONTAINER, HELP};
 use super::server::{help, spec};
 
-/// Ids of `DEBUG OBJECT` and `DEBUG DIGEST-VALUE`, where the node asks a shard.
+/// Ids of the internal commands that run `DEBUG OBJECT` and `DEBUG DIGEST-VALUE` on a shard.
 pub const DEBUG_OBJECT: u16 = 494;
 pub const VALUE_DIGESTS: u16 = 495;
 
@@ -279,7 +279,7 @@ fn line(text: String) -> Reply<'static> {
     Reply::Raw(format!("+{text}\r\n").into_bytes().into())
 }
 
-/// Redis keeps so many bits of the second in which a key was touched.
+/// Redis' LRU clock has 24 bits, in seconds.
 const LRU_MASK: u64 = (1 << 24) - 1;
 
 /// `DEBUG OBJECT key`. A value's length is that of its image in a checkpoint.
@@ -300,7 +300,7 @@ fn debug_object<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k>
     )))
 }
 
-/// `DEBUG DIGEST-VALUE key ..`: zeros for a key that is not there.
+/// `DEBUG DIGEST-VALUE key ..`. A missing key's digest is all zeros.
 fn value_digests<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let digests = args.iter_from(1).map(|key| {
         let mut image = Vec::new();

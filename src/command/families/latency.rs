@@ -1,14 +1,13 @@
-//! Replies of `LATENCY`: pure functions of what was measured.
+//! Replies of `LATENCY`, as pure functions of the measurements.
 
 use crate::metrics::{CommandStats, LatencyEvent, LatencyEvents, Stages};
 use crate::resp::{Args, Error, Reply};
 
-/// Lines that a graph is high.
+/// The height of a graph.
 const GRAPH_LINES: u64 = 4;
 
-/// Answers `LATENCY HISTOGRAM [command ..]`: of each command that was called (of all where none
-/// is named; of a container its subcommands too) the calls and the cumulative counts by
-/// microseconds, in Redis' shape.
+/// `LATENCY HISTOGRAM [command ..]`: each called command's call count and cumulative microsecond buckets, in Redis'
+/// format. No name selects all commands; a container's name includes its subcommands.
 pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> Reply<'static> {
     let is_selected = |name: &str| {
         args.len() == 2
@@ -46,8 +45,8 @@ pub fn histogram(args: Args<'_>, commands: &[(&'static str, CommandStats)]) -> R
     )
 }
 
-/// Answers `LATENCY STAGES`: of each stage of a write how many batches passed it, and the
-/// nanoseconds of mean, p50, p99, p99.9 and the longest.
+/// `LATENCY STAGES`: for each stage of a write, the batch count and the mean, p50, p99, p99.9 and maximum in
+/// nanoseconds.
 pub fn stages(stages: &Stages) -> Reply<'static> {
     Reply::Map(
         stages
@@ -73,8 +72,7 @@ pub fn stages(stages: &Stages) -> Reply<'static> {
     )
 }
 
-/// Answers `LATENCY LATEST`: of each event its name, the time and latency of the last sample, and the
-/// longest latency.
+/// `LATENCY LATEST`: each event's name, the time and latency of its last sample, and its maximum latency.
 pub fn latest(events: &LatencyEvents) -> Reply<'static> {
     let events = events.iter().filter_map(|event| {
         let (time_s, ms) = *event.samples.back()?;
@@ -92,7 +90,7 @@ fn find<'e>(events: &'e LatencyEvents, name: &[u8]) -> Option<&'e LatencyEvent> 
     events.iter().find(|event| event.name.as_bytes() == name)
 }
 
-/// Answers `LATENCY HISTORY event`: times and latencies, none for an event that never was.
+/// `LATENCY HISTORY event`: (time, latency) pairs; empty for an unknown event.
 pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
     let samples = find(events, name)
         .into_iter()
@@ -103,8 +101,8 @@ pub fn history(events: &LatencyEvents, name: &[u8]) -> Reply<'static> {
     Reply::Array(samples.map(pair).collect())
 }
 
-/// Answers `LATENCY GRAPH event`: a column for each sample, from the lowest to the highest, and below
-/// it how long ago it was.
+/// `LATENCY GRAPH event`: one column per sample, scaled between the lowest and the highest, with the sample's age below
+/// it.
 pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> {
     let Some(event) = find(events, name) else {
         let name = String::from_utf8_lossy(name);
@@ -122,7 +120,7 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
         "-".repeat(80),
         name = event.name,
     );
-    // Each line of a column is full, empty, or ends it with one of three marks.
+    // Each cell of a column is full, empty, or the column's top, drawn with one of three glyphs.
     let glyphs = ['_', 'o', '#'];
     let steps = GRAPH_LINES * glyphs.len() as u64;
     for line in (0..GRAPH_LINES).rev() {
@@ -148,7 +146,7 @@ pub fn graph(events: &LatencyEvents, name: &[u8], now_s: u64) -> Reply<'static> 
     Reply::Verbatim(text)
 }
 
-/// Seconds as people say them, in the largest unit that fits.
+/// Formats a duration in the largest unit that fits.
 fn age(seconds: u64) -> String {
     match seconds {
         ..60 => format!("{seconds}s"),

@@ -1,13 +1,13 @@
-//! Replies of `MEMORY STATS` and `MEMORY DOCTOR`: pure functions of what was counted.
+//! Replies of `MEMORY STATS` and `MEMORY DOCTOR`, as pure functions of the metrics.
 
 use crate::metrics::Snapshot;
 use crate::resp::Reply;
 
-/// Bytes below which shares of memory mean nothing, as Redis.
+/// Below this memory use, ratios are meaningless. Redis has the same threshold.
 const SMALL_BYTES: u64 = 5 * 1024 * 1024;
 
-/// Answers `MEMORY STATS` in Redis' fields, and with the log entries that are kept for followers. What
-/// there is none of is 0; the allocator's figures are, as in Redis without jemalloc, the process'.
+/// `MEMORY STATS`: Redis' fields, plus the log entries cached for followers. Fields that do not apply are 0. The
+/// allocator's figures are those of the process, as in Redis without jemalloc.
 pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let keys: u64 = snapshot.keyspace.iter().map(|database| database.keys).sum();
@@ -61,7 +61,7 @@ pub fn stats(snapshot: &Snapshot) -> Reply<'static> {
     )
 }
 
-/// Answers `MEMORY DOCTOR`: what stands out, in words.
+/// `MEMORY DOCTOR`: describes unusual figures in plain text.
 pub fn doctor(snapshot: &Snapshot) -> Reply<'static> {
     let memory = &snapshot.memory;
     let used = memory.used_bytes.max(memory.dataset_bytes);

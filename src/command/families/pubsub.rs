@@ -1,4 +1,4 @@
-//! Messages between clients: what the commands are. The node answers them; a script publishes by
+//! Specs of the pub/sub commands. The node runs them; a script publishes through
 //! [`Listener::publish`](crate::command::Listener::publish).
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
@@ -21,14 +21,14 @@ pub enum Fanout {
 }
 
 impl Spec {
-    /// Whether it publishes its argument 2 to channel 1.
+    /// Whether this is `PUBLISH` or `SPUBLISH`: argument 1 is the channel, and argument 2 the message.
     #[inline]
     pub fn publishes(&self) -> bool {
         matches!(self.id, PUBLISH | SPUBLISH)
     }
 }
 
-/// A command of the group; the fields that differ are given.
+/// A base spec in the pub/sub group.
 const fn spec(
     id: u16,
     name: &'static str,
@@ -51,7 +51,7 @@ const fn spec(
     }
 }
 
-/// Shard channels stand where keys do, for clients of a cluster.
+/// Declares shard channels as keys, so that cluster clients route by them.
 const fn sharded(last: i32, spec: Spec) -> Spec {
     Spec {
         since: "7.0.0",
@@ -150,7 +150,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     },
 ];
 
-/// A subcommand of `PUBSUB`, which asks every node that can be reached.
+/// A subcommand of `PUBSUB`, which queries every reachable node.
 const fn query(
     id: u16,
     name: &'static str,

@@ -6,11 +6,11 @@ use crate::command::context::Rng;
 use crate::limits::RANDOM_MEMBERS_MAX;
 use crate::resp::Error;
 
-/// Indexes below `len`: `count` different ones, or all when there are no more, in no order; or
-/// `-count` of them each drawn anew when `count` is negative.
+/// Samples indexes below `len`, in no particular order: up to `count` distinct ones, or `-count` with replacement if
+/// `count` is negative.
 ///
 /// # Errors
-/// `ERR value is out of range` when more than [`RANDOM_MEMBERS_MAX`] are to be drawn anew.
+/// `ERR value is out of range` if more than [`RANDOM_MEMBERS_MAX`] are sampled with replacement.
 pub fn indexes(len: usize, count: i64, rng: &mut Rng) -> Result<Vec<usize>, Error> {
     if count >= 0 {
         return Ok(distinct(len, count as usize, rng));
@@ -27,7 +27,7 @@ fn distinct(len: usize, wanted: usize, rng: &mut Rng) -> Vec<usize> {
         return (0..len).collect();
     }
     if wanted > len / 4 {
-        // The front of a shuffle.
+        // A partial Fisher-Yates shuffle.
         let mut all: Vec<usize> = (0..len).collect();
         for position in 0..wanted {
             all.swap(position, position + rng.below(len - position));

@@ -1,4 +1,4 @@
-//! What SSCAN, HSCAN and ZSCAN have in common: cursor and options.
+//! Cursor and option parsing shared by `SSCAN`, `HSCAN` and `ZSCAN`.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -6,10 +6,10 @@ use crate::command::spec::Group;
 use crate::glob;
 use crate::resp::{Args, Error, Reply, parse_int};
 
-/// Members visited in one call unless `COUNT` says otherwise.
+/// The default `COUNT`.
 const COUNT: usize = 10;
 
-/// The options behind the cursor.
+/// The options after the cursor.
 pub struct Options {
     pattern: Option<glob::Pattern>,
     pub count: usize,
@@ -17,7 +17,7 @@ pub struct Options {
     pub names_only: bool,
 }
 
-/// What any other scan answers to `NOVALUES`.
+/// The error for `NOVALUES` in any scan but `HSCAN`.
 pub const ONLY_HSCAN: Error = Error::fixed("ERR NOVALUES option can only be used in HSCAN");
 
 /// The cursor, argument 2.
@@ -71,10 +71,10 @@ impl Options {
         Ok(options)
     }
 
-    /// Whether a member's name is asked for.
+    /// Whether a name passes the `MATCH` filter.
     ///
     /// # Errors
-    /// The pattern's, where it takes too long to compare.
+    /// Matching the pattern exceeded its work limit.
     pub fn matches(&self, name: &[u8]) -> Result<bool, Error> {
         match &self.pattern {
             Some(pattern) => Ok(pattern.matches(name)?),

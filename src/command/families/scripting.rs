@@ -5,10 +5,10 @@ use crate::command::spec::{Category, Combine, Flags, Group, Keys, Route, Spec};
 use super::connection::{CONTAINER, HELP, HELP_SUMMARY, session};
 use super::script::{functions, scripts};
 
-/// Id of the mutation that keeps a script which `EVAL_RO` brought.
+/// Id of the mutation that caches a script sent with `EVAL_RO`.
 pub const CACHE_SCRIPT: u16 = 630;
 
-/// Id of `EVAL_RO`, the only command that brings a script and is no write.
+/// Id of `EVAL_RO`, the only read command that carries a script body.
 pub(in crate::command) const EVAL_RO: u16 = 601;
 
 const EVAL_FLAGS: Flags = Flags::NOSCRIPT
@@ -34,7 +34,7 @@ const fn spec(
     }
 }
 
-/// A command that runs a script: the runner goes through it.
+/// The spec of a command that runs a script. It has no handler: the runner executes it.
 const fn eval_spec(id: u16, name: &'static str, flags: Flags, summary: &'static str) -> Spec {
     Spec {
         keys: Keys::Counted { at: 2, first: 0 },
@@ -61,7 +61,7 @@ const fn catalog_spec(
     }
 }
 
-/// A subcommand that the core of the connection answers.
+/// A subcommand that runs on the connection's core.
 const fn session_spec(
     id: u16,
     name: &'static str,

@@ -4,7 +4,7 @@ use crate::command::spec::{Category, Flags, Group, Spec};
 
 use super::connection::{ADMIN, CONTAINER, HELP, HELP_SUMMARY, QUICK, session};
 
-/// A command of the server group; the fields that differ are given.
+/// A base spec in the server group.
 pub(in crate::command) const fn spec(
     id: u16,
     name: &'static str,
@@ -26,7 +26,7 @@ pub(in crate::command) const fn help(id: u16, name: &'static str) -> Spec {
 /// Redis counts these as dangerous although their flags do not say admin.
 const GUARDED: Category = Category(Category::ADMIN.0 | Category::DANGEROUS.0);
 
-/// A command that begins a checkpoint.
+/// Flags of a command that starts a checkpoint.
 const SAVES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING);
 
 pub(in crate::command) const SPECS: &[Spec] = &[

@@ -1,5 +1,5 @@
-//! Every write command tells the outlet what it changed: all of it, and nothing else. What replicas of Redis are told
-//! of it makes them hold the same.
+//! Checks that every write command reports exactly its changes to the change sink, and that the commands it propagates
+//! keep a Redis replica equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use super::replica::Replica;
 use super::streams::{IDEMPOTENCY, REFERENCES};
 use super::{Scene, keyspaces};
 
-/// Write commands that the other vocabularies leave out.
+/// Write commands that the other grammars omit.
 pub const OTHER_WRITES: &[&str] = &[
     "PSETEX k t v",
     "XGROUP CREATE stream g 0 MKSTREAM",
@@ -58,7 +58,7 @@ pub const OTHER_WRITES: &[&str] = &[
     "SELECT b",
 ];
 
-/// What readers see: value and expiry of every key that is there, by database and name.
+/// The value and expiry of every live key, by database and name.
 type LiveKeys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64)>;
 
 fn live_keys(scene: &Scene) -> LiveKeys {
@@ -76,7 +76,7 @@ fn live_keys(scene: &Scene) -> LiveKeys {
     entries.collect()
 }
 
-/// What `WATCH` would compare, of every key that the commands name.
+/// The key version, which `WATCH` compares, of every key that the grammars use.
 fn versions(scene: &Scene) -> BTreeMap<(u8, Vec<u8>), u64> {
     let names = NAMES.iter().chain(&["lex"]);
     let keys = (0..2).flat_map(|db| names.clone().map(move |name| (db, name.as_bytes())));
@@ -91,8 +91,8 @@ fn versions(scene: &Scene) -> BTreeMap<(u8, Vec<u8>), u64> {
     keys.map(version).collect()
 }
 
-/// Runs a command and compares what was told with the dataset before and after. Answers whether
-/// anything was told.
+/// Runs a command and checks its reported changes against the dataset before and after. Returns whether it reported any
+/// change.
 fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
     let (before, versions_before) = (live_keys(scene), versions(scene));
     with_args(words, |args| scene.run(args));
@@ -110,7 +110,7 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
                 replaced_dbs.insert(change.db);
                 continue;
             }
-            // It changed nothing.
+            // A miss changes nothing.
             Event::Missed => continue,
             Event::Created | Event::Expired => {
                 assert!(!existed, "{:?}", scene.changes);
@@ -127,7 +127,7 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
             }
         };
         if change.event != Event::Expired {
-            // A key that is set to what it was counts as changed, as for `WATCH`.
+            // Overwriting a key with the same value counts as a change, as for `WATCH`.
             assert_ne!(versions_before[&key], versions_after[&key], "{key:?}");
         }
         existence.insert(key, exists);
@@ -142,14 +142,14 @@ fn check(scene: &mut Scene, words: &[Vec<u8>]) -> bool {
     !existence.is_empty() || !replaced_dbs.is_empty()
 }
 
-/// Makes room of a key, at the version that it has.
+/// Builds a command that evicts a random key at its current version.
 fn evict(scene: &Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
     let version = versions(scene)[&(scene.db as u8, name.clone())];
     vec![b"__EVICT".to_vec(), name, version.to_le_bytes().to_vec()]
 }
 
-/// Deletes a key if it still has the value that it has.
+/// Builds a `DELIFEQ` for a random key and its current value.
 fn delete_equal(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
     let reply = with_args(&[b"GET", &name[..]], |args| scene.run(args));
@@ -158,7 +158,7 @@ fn delete_equal(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     vec![b"DELIFEQ".to_vec(), name, value.to_vec()]
 }
 
-/// A key's value as `DUMP` gives it, to `RESTORE` it elsewhere.
+/// Builds a `RESTORE` of one random key's `DUMP` payload to another.
 fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     let name = |rng: &mut Rng| NAMES[rng.below(NAMES.len())].as_bytes().to_vec();
     let dumped = with_args(&[b"DUMP".to_vec(), name(rng)], |args| scene.run(args));
@@ -171,7 +171,7 @@ fn restore(scene: &mut Scene, rng: &mut Rng) -> Vec<Vec<u8>> {
     words.chain([b"REPLACE".to_vec()]).collect()
 }
 
-/// Checks writes whose preconditions random commands seldom meet. Answers those that told of a change.
+/// Checks writes whose preconditions random commands seldom meet. Returns the names of those that reported a change.
 fn rare_writes() -> BTreeSet<String> {
     let (mut scene, mut replica, mut reported) = (Scene::new(), Replica::new(), BTreeSet::new());
     for line in [
@@ -220,10 +220,10 @@ fn every_write_reports_exactly_its_changes() {
             _ => Scene::with_shards(3),
         };
         let mut replica = Replica::new();
-        // Mostly commands of one kind, so that they meet keys which hold what they want.
+        // Mostly commands of one family, so that they find keys of the right type.
         let initials = ["LR", "S", "H", "Z", "X", "P", "G", ""][seed as usize / 2 % 8];
         let is_kind = |command: &&str| {
-            // Those that may wait have a letter more.
+            // Blocking commands have the prefix `B`.
             let name = command.strip_prefix('B').unwrap_or(command);
             name.starts_with(|c| initials.contains(c))
         };
@@ -267,9 +267,9 @@ fn every_write_reports_exactly_its_changes() {
     let specs = table().iter().copied();
     let specs = specs.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let differing = specs.filter(|spec| {
-        // Libraries of functions are no keys.
+        // Function libraries are not keys.
         let is_write = spec.flags.has(Flags::WRITE) && spec.group != Group::Scripting;
-        // What changes users alone touches no key.
+        // Catalog changes touch no key.
         let affects_keys = !matches!(spec.route, Route::WriteAll(Combine::Catalog));
         // Keys that have moved to another group are dropped silently.
         let is_silent = spec.id == crate::command::group_split::DROP;

@@ -1,4 +1,4 @@
-//! Random commands on lists, sets, hashes and sorted sets: the same replies as `redis-server`.
+//! Differential test of random list, set, hash and sorted set commands against `redis-server`.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,9 @@ use super::grammar::{generate_with, pick, with_args};
 use super::redis::Redis;
 use super::{Scene, render};
 
-/// Commands with the kinds of their arguments: `l` `s` `h` `z` a key, mostly of that type, `y` one of a
-/// sorted set whose scores are all 0, `m` a
-/// member, `n` a small number, `f` a score, `r` a bound of scores, `x` a bound of bytes, `e` an end of
-/// a list, `a` an aggregate, `p` a pattern; a group in brackets is left out at random.
+/// Command templates. Placeholders: `l` `s` `h` `z` a key, usually of that type, `y` a sorted set whose scores are all
+/// 0, `m` a member, `n` a small number, `f` a score, `r` a score bound, `x` a lexical bound, `e` a list end, `a` an
+/// aggregate, `p` a pattern. A group in brackets is omitted at random.
 const COMMANDS: &[&str] = &[
     "LPUSH l m [m m m]",
     "RPUSH l m [m m m]",
@@ -124,7 +123,7 @@ const COMMANDS: &[&str] = &[
     "OBJECT ENCODING z",
 ];
 
-/// Commands whose elements come in no particular order.
+/// Commands whose reply order is unspecified.
 const UNORDERED: &[&str] = &[
     "SMEMBERS",
     "SPOP",
@@ -199,13 +198,13 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
 }
 
 fn agree(command: &str, ours: &str, theirs: &str) -> bool {
-    // Redis 7.0 has no listpacks of sets nor of lists.
+    // Redis 7.0 has no listpack encoding for sets or lists.
     let is_listpack = command == "OBJECT" && ours == "\"listpack\"";
     let is_small = is_listpack && ["\"hashtable\"", "\"quicklist\""].contains(&theirs);
     if ours == theirs || is_small {
         return true;
     }
-    // Redis 7.0 prints floats in all their 17 digits, 7.2 in the shortest form: compared by value.
+    // Redis 7.0 prints floats with 17 digits and 7.2 in the shortest form, so compare them by value.
     let items = |text: &str| {
         let marks = ['[', ']', '{', '}', '~', '"', ','];
         let items = text.split(", ").map(|item| {
@@ -262,7 +261,7 @@ fn redis_matches_on_random_well_typed_collection_commands() {
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-/// Commands that count as a change even where they leave everything as it was, as in Redis.
+/// Commands that bump the key version even if the value stays the same, as in Redis.
 const ALWAYS_CHANGE: &[&str] = &[
     "LTRIM",
     "HSET",
@@ -281,7 +280,7 @@ const ALWAYS_CHANGE: &[&str] = &[
     "ZDIFFSTORE",
 ];
 
-/// Every key with its image and its version.
+/// The serialized value and the version of every key.
 fn state(scene: &Scene) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
     let entries = scene.keyspace.db(0).table().iter();
     entries
@@ -304,7 +303,7 @@ fn key_version_changes_exactly_when_the_value_does() {
             let reply = with_args(&words, |args| scene.run(args));
             let after = state(&scene);
             let writes = by_name(words[0].as_bytes()).is_some_and(|s| s.flags.has(Flags::WRITE));
-            // Two pairs may give a member another score and take it back.
+            // Two pairs may change a member's score and then restore it.
             let may_only_touch = ALWAYS_CHANGE.contains(&words[0].as_str())
                 || (words[0] == "ZADD" && words.len() > 5);
             if !writes || reply.starts_with(b"-") {

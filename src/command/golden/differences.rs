@@ -40,7 +40,7 @@ impl Differences {
         Differences(rules.collect())
     }
 
-    /// Whether the list excuses `subject` whatever the replies are.
+    /// Whether `subject` is listed as differing, regardless of the replies.
     pub fn lists(&self, subject: &str) -> bool {
         self.agree(subject, "", "", |_, _| false)
     }
@@ -80,7 +80,7 @@ pub fn has_diverged(words: &[String], ours: &str, theirs: &str) -> bool {
     words.iter().any(|word| word == "STORE") && ours.starts_with('-') != theirs.starts_with('-')
 }
 
-/// `*` stands for any text. Replies are full of the other characters of a glob.
+/// Matches with `*` as the only wildcard, because replies often contain the other glob characters.
 fn matches(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else {
         return pattern == text;
@@ -135,8 +135,8 @@ fn a_rule_allows_only_the_difference_it_describes() {
     assert!(!known.lists("A key"));
 }
 
-/// Commands whose last reply differs from a server's, one for each rule about a reply. Rules about
-/// settings and `COMMAND` are checked in `redis.rs`, those about events in the tests of notifications.
+/// One example for each rule about a reply: commands whose last reply differs from the server's. Rules about settings
+/// and `COMMAND` are checked in `redis.rs`, those about events in the notification tests.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str)] = &[
     ("redis-8", "GEOADD g 1 1 a; GEOPOS g a"),

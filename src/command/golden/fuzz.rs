@@ -1,5 +1,4 @@
-//! Random commands on a few keys: the same replies as `redis-server`, and reads that change
-//! nothing.
+//! Runs random commands on a few keys. Replies must match `redis-server`, and reads must change nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +17,7 @@ use super::newer_commands::{REDIS_8, VALKEY_9};
 use super::redis::{Connection, Redis};
 use super::{Scene, render};
 
-/// Whether two rendered replies are the same but for the order of elements where that means
-/// nothing, and for the time that passed between them.
+/// Whether two rendered replies are equal, ignoring unspecified element order and elapsed time.
 pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
     let sorted = |text: &str| {
         let mut items: Vec<String> = text.split(", ").map(str::to_string).collect();
@@ -29,7 +27,7 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
         items.sort();
         items
     };
-    // Redis 7.2 prints the shortest digits that read back, servers before it 17 of them.
+    // Redis 7.2 prints the shortest form that round-trips; older servers print 17 digits.
     let folded = |text: &str| -> Vec<String> {
         let items = text.split(['[', ']', '"', ',', ' ']);
         items
@@ -47,8 +45,8 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
         "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HKEYS" | "HGETALL" | "ZSCAN" => {
             sorted(ours) == sorted(theirs)
         }
-        // A bit that is written as it was makes Redis keep the string otherwise; short lists and sets are
-        // listpacks since 7.2.
+        // Redis converts a string to `raw` even if a bit write changes nothing. Short lists and sets are listpacks only
+        // since 7.2.
         "OBJECT" => {
             ours == theirs || ["\"raw\"", "\"quicklist\"", "\"hashtable\""].contains(&theirs)
         }
@@ -57,7 +55,7 @@ pub fn agree(command: &str, ours: &str, theirs: &str) -> bool {
             _ => ours == theirs,
         },
         "XINFO" => without_tree(ours) == without_tree(theirs),
-        // Since 7.2 a consumer joins its group that finds nothing.
+        // Since 7.2 a read creates its consumer even if it returns nothing.
         "XGROUP" => ours == theirs || number(ours).is_some() && number(theirs).is_some(),
         "XPENDING" => without_idle(ours) == without_idle(theirs),
         "GEORADIUS" => ours == theirs || sorted(ours) == sorted(theirs),
@@ -72,7 +70,7 @@ pub fn agree_apart_from(known: &Differences, words: &[String], ours: &str, their
     ours == theirs || known.agree(&words.join(" "), ours, theirs, same)
 }
 
-/// Rounds in all: some seconds' worth, or as many as `FUZZ_ROUNDS` says.
+/// The number of rounds: `FUZZ_ROUNDS`, or a default that takes a few seconds.
 pub fn rounds() -> u64 {
     std::env::var("FUZZ_ROUNDS")
         .ok()
@@ -80,8 +78,7 @@ pub fn rounds() -> u64 {
         .unwrap_or(200)
 }
 
-/// What `XINFO` says, but for the size of the tree that Redis keeps a stream in, which may have nodes that
-/// hold nothing, and for how many consumers a group has.
+/// An `XINFO` reply without the consumer counts and the size of Redis' radix tree, which may have empty nodes.
 fn without_tree<'i>(info: &'i str) -> Vec<&'i str> {
     // Before 7.2 a group could be ahead of its stream.
     let counted = |item: &'i str| match item.starts_with(":-") {
@@ -101,7 +98,7 @@ fn without_tree<'i>(info: &'i str) -> Vec<&'i str> {
     items
 }
 
-/// What `XPENDING` says, but for how long entries have been pending.
+/// An `XPENDING` reply without the idle times.
 fn without_idle(pending: &str) -> Vec<&str> {
     let items = pending.split(", ").enumerate();
     let is_idle = |at: usize, item: &str| at % 4 == 2 && item.starts_with(':');
@@ -157,7 +154,7 @@ fn redis_matches_on_random_collection_commands() {
 fn redis_matches_on_random_stream_commands() {
     let mut redis = Redis::start();
     compare(&mut redis, STREAMS, Scene::new);
-    // Short blocks, so that approximate trimming finds some.
+    // Short blocks, so that approximate trimming has whole blocks to remove.
     redis.run_line("CONFIG SET stream-node-max-entries 3");
     compare(&mut redis, STREAMS, || {
         let mut scene = Scene::new();
@@ -168,7 +165,7 @@ fn redis_matches_on_random_stream_commands() {
     });
 }
 
-/// Plays random commands here and there, a fresh keyspace for each seed.
+/// Runs random commands on both servers and compares the replies, with a fresh keyspace for each seed.
 pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> Scene) {
     let known = redis.differences();
     let mut differing = BTreeMap::new();
@@ -205,8 +202,8 @@ pub(super) fn compare(redis: &mut Redis, commands: &[&str], scene: impl Fn() -> 
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-/// What a client writes between another's `WATCH` and `EXEC` refuses the transaction here where it
-/// does there, and hits and misses are counted alike.
+/// A write between another client's `WATCH` and `EXEC` aborts the transaction exactly when it does in Redis, and
+/// keyspace hits and misses are counted the same.
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_watch_aborts_and_hit_counts() {
@@ -227,7 +224,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
             history.push(words.join(" "));
             scene.now_ms = now_ms();
             if ["SWAPDB", "XSETID"].contains(&&words[0][..]) {
-                // Here they mark keys that Redis does not: absent ones, and one whose ids were set.
+                // Unlike in Redis, `SWAPDB` changes the version of absent keys, and `XSETID` that of its stream.
                 continue;
             }
             let named = words.iter().filter(|word| NAMES.contains(&&word[..]));
@@ -266,7 +263,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
                 after.0 - before.0,
                 after.1 - before.1,
             );
-            // Redis says nothing of a string that became longer where each operation failed.
+            // Redis signals no change if the string grew but every operation failed.
             let is_longer = words[0] == "BITFIELD" && (ours.1, ours.2) == (theirs.1, theirs.2);
             let subject = format!("lookups of {}", words.join(" "));
             let is_same = known.agree(
@@ -290,7 +287,7 @@ fn redis_matches_on_watch_aborts_and_hit_counts() {
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
-/// Look-ups that found a key and that did not, as `INFO` would tell them.
+/// Keyspace hits and misses, as `INFO` reports them.
 fn lookups(scene: &Scene) -> (u64, u64) {
     let databases = scene.keyspace.databases().map(Database::lookups);
     databases.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
@@ -339,7 +336,7 @@ fn check_versions(seed: u64, commands: &[&str]) {
     }
 }
 
-/// What WATCH would compare, of every key that the commands name, in both databases.
+/// The key version, which `WATCH` compares, of every key that the grammars use, in both databases.
 fn versions(scene: &Scene) -> Vec<u64> {
     (0..2)
         .flat_map(|db| NAMES.iter().map(move |name| (db, name)))
@@ -350,7 +347,7 @@ fn versions(scene: &Scene) -> Vec<u64> {
         .collect()
 }
 
-/// Runs one drawn command; `SELECT` is the scene's own.
+/// Runs one generated command. `SELECT` sets the fixture's database directly.
 fn step(scene: &mut Scene, words: &[String]) -> Vec<u8> {
     if words[0] == "SELECT" {
         scene.db = words[1].parse().unwrap();
@@ -359,7 +356,7 @@ fn step(scene: &mut Scene, words: &[String]) -> Vec<u8> {
     with_args(words, |args| scene.run(args))
 }
 
-/// Two replicas whose tables are in another order hold and answer the same.
+/// Two replicas with different hash seeds have the same data and replies.
 #[test]
 fn results_do_not_depend_on_hash_table_order() {
     for seed in 0..200 {
@@ -383,10 +380,10 @@ fn results_do_not_depend_on_hash_table_order() {
     }
 }
 
-/// A key's image, expiry and version.
+/// A key's serialized value, expiry and version.
 type KeyState = (Vec<u8>, u64, u64);
 
-/// What every key of every database holds.
+/// The state of every key in every database.
 fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     let databases = scene.keyspace.databases().enumerate();
     let entries = databases.flat_map(|(db, database)| {
@@ -400,7 +397,7 @@ fn contents(scene: &Scene) -> BTreeMap<(usize, Vec<u8>), KeyState> {
     entries.collect()
 }
 
-/// Whatever sets, moves or takes away expiries: each key that has one falls due, no other does.
+/// After any commands that set, move or clear expiries, exactly the keys with an expiry become due.
 #[test]
 fn exactly_the_volatile_keys_become_due() {
     for seed in 0..300 {

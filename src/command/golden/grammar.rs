@@ -1,11 +1,10 @@
-//! What random commands are made of.
+//! Grammars for generating random commands.
 
 use crate::command::Rng;
 use crate::resp::{Args, OwnedArgs};
 
-/// Commands with the kinds of their arguments: `k` key, `v` value, `n` small number, `i` any
-/// number, `f` float, `t` time in s, `p` pattern, `b` 0 or 1; a group in brackets is left out at
-/// random; anything else stands for itself.
+/// Command templates. Placeholders: `k` key, `v` value, `n` small number, `i` any number, `f` float, `t` time in
+/// seconds, `p` pattern, `b` 0 or 1. A group in brackets is omitted at random; anything else is literal.
 pub const STRINGS: &[&str] = &[
     "GET k",
     "SET k v",
@@ -66,8 +65,8 @@ pub const STRINGS: &[&str] = &[
     "SELECT b",
 ];
 
-/// The other families, on few keys and members. Those that draw at random or whose order is our
-/// own are left to the golden scripts.
+/// Collection commands on a few keys and members. Commands with random results or an implementation-defined order are
+/// left to the golden scripts.
 pub const COLLECTIONS: &[&str] = &[
     "RPUSH k m m m",
     "LPUSH k m [m]",
@@ -158,7 +157,7 @@ pub const COLLECTIONS: &[&str] = &[
     "OBJECT ENCODING k",
 ];
 
-/// SORT by itself: it changes how Redis keeps a sorted set.
+/// `SORT` has a separate grammar, because in Redis it changes the encoding of a sorted set.
 pub const SORTS: &[&str] = &[
     "RPUSH k m m m",
     "RPUSH k i i i",
@@ -213,7 +212,7 @@ pub const STREAMS: &[&str] = &[
     "SET k v",
 ];
 
-/// Groups of consumers, on the same streams.
+/// Consumer groups, on the same streams.
 pub const GROUPS: &[&str] = &[
     "XADD stream new m v",
     "XADD stream new event v job v",
@@ -247,7 +246,7 @@ pub const GROUPS: &[&str] = &[
     "SET k v",
 ];
 
-/// What came with Redis 8: fields that expire, and more on groups.
+/// Additions of Redis 8: hash field expiry and more consumer group commands.
 pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
     "HSET k m v m v",
     "HSETNX k m v",
@@ -286,7 +285,7 @@ pub const FIELD_EXPIRY_AND_CLAIMS: &[&str] = &[
     "XRANGE stream - +",
 ];
 
-/// Sketches of how many elements there were, in the forms that they have.
+/// HyperLogLogs, in sparse and dense encoding.
 pub const HYPERLOGLOGS: &[&str] = &[
     "PFADD sketch m m m [m]",
     "PFADD sketch i i i i i i i i i i i i",
@@ -305,7 +304,7 @@ pub const HYPERLOGLOGS: &[&str] = &[
     "DEL sketch",
 ];
 
-/// Places, where Redis finds all that there is: neither next to a pole nor at the end of the map.
+/// Geo commands, away from the poles and the antimeridian, where Redis can miss members.
 pub const GEO: &[&str] = &[
     "GEOADD place lon lat m lon lat m lon lat m",
     "GEOADD place [NX] [XX] [CH] lon lat m",
@@ -328,7 +327,7 @@ pub const GEO: &[&str] = &[
     "SET k v",
 ];
 
-/// The keys that commands name.
+/// The keys that generated commands use.
 pub const NAMES: &[&str] = &["a", "b", "c", "ab", "abc"];
 
 pub fn pick<'a>(rng: &mut Rng, items: &[&'a str]) -> &'a str {
@@ -356,7 +355,7 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
                 _ => format!("0.{}", rng.below(100)),
             }
         }
-        // Hardly ever the same twice: which of two is later would depend on the time between them.
+        // Rarely equal, because which of two equal TTLs ends later would depend on timing.
         "t" if rng.below(4) > 0 => (100 + rng.below(1_000_000)).to_string(),
         "t" => pick(rng, &["0", "-1", "x"]).into(),
         "o" => (rng.below(200) as i64 - 3).to_string(),
@@ -403,7 +402,7 @@ fn argument(rng: &mut Rng, kind: &str) -> String {
     }
 }
 
-/// An argument of a stream, a sketch, a place, or a field that expires.
+/// Generates an argument for a stream, HyperLogLog, geo or field expiry command.
 fn extended_argument(rng: &mut Rng, kind: &str) -> String {
     match kind {
         "stream" if rng.below(60) > 0 => pick(rng, &["a", "ab"]).into(),
@@ -417,13 +416,13 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             _ => format!("{}.{}", rng.below(320) as i64 - 160, rng.below(1000)),
         },
         "lat" => format!("{}.{}", rng.below(100) as i64 - 50, rng.below(1000)),
-        // Far from now: the same on both sides.
+        // Far from the current time, so that both servers agree on what has expired.
         "when" => pick(
             rng,
             &["2000000000", "2000000100", "2100000000000", "1", "0", "x"],
         )
         .into(),
-        // Of "", "x" and "hello", of nothing, and no digest at all.
+        // The digests of "", "x" and "hello", one that matches nothing, and a malformed one.
         "digest" => {
             let digests = ["2d06800538d394c2", "EAF06C6480B2CD11", "9555e8555c62dcfd"];
             pick(rng, &[&digests[..], &["0000000000000000", "12"]].concat()).into()
@@ -434,7 +433,7 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             1 => pick(rng, &["inf", "-inf", "2.5", "-0.125"]).into(),
             _ => argument(rng, "n"),
         },
-        // Within a region, so that polygons contain places. Never on an edge, nor twice the same.
+        // Within one region, so that polygons contain members. Never on an edge, and never repeated.
         "east" => format!("{}.{}", rng.below(60) as i64 - 20, rng.below(1_000_000)),
         "unit" => pick(rng, &["m", "km", "FT", "mi", "yd"]).into(),
         "length" => match rng.below(20) {
@@ -450,7 +449,7 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
             1 => rng.below(100).to_string(),
             _ => format!("{}-{}", pick(rng, &["7", "50", "99"]), rng.below(14)),
         },
-        // Behind the last one, mostly: there the time stands still.
+        // Usually greater than the last id. The time part is fixed, so ids do not depend on the clock.
         "new" => match rng.below(20) {
             0 => argument(rng, "id"),
             1..5 => format!("{}-*", pick(rng, &["7", "50"])),
@@ -466,12 +465,12 @@ fn extended_argument(rng: &mut Rng, kind: &str) -> String {
     }
 }
 
-/// A command's words.
+/// Generates a command from a random template.
 pub fn generate(rng: &mut Rng, commands: &[&str]) -> Vec<String> {
     generate_with(rng, commands, argument)
 }
 
-/// The same with other kinds of arguments.
+/// Like [`generate`], with a custom generator for the placeholders.
 pub fn generate_with(
     rng: &mut Rng,
     commands: &[&str],
@@ -495,7 +494,7 @@ pub fn generate_with(
     words
 }
 
-/// The words as a request's arguments.
+/// Calls `run` with the words as a request's arguments.
 pub fn with_args<W: AsRef<[u8]>, R>(words: &[W], run: impl FnOnce(Args<'_>) -> R) -> R {
     run(OwnedArgs::new(words).args())
 }

@@ -2,19 +2,18 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `# text` | says what is shown; the first line must |
-//! | `> SET a b` | a command, words quoted as in redis-cli; its reply stands below |
-//! | `~ DUMP a` | the same, where Redis answers differently by design or by chance |
+//! | `# text` | a comment; the first line must be one, describing the scenario |
+//! | `> SET a b` | a command, words quoted as in redis-cli; its reply follows |
+//! | `~ DUMP a` | a command whose reply differs from Redis', by design or at random |
 //! | `!now 5000` | sets the clock, in ms; such a script cannot be compared with Redis |
-//! | `!advance 10` | moves the clock by so many ms |
+//! | `!advance 10` | advances the clock, in ms |
 //! | `!db 1` | selects a database |
 //! | `!resp 3` | chooses the protocol |
 //! | `!redis 8`, `!valkey 9` | compared only with such a server, of that version or a later one |
 //!
-//! `GOLDEN_UPDATE=1 cargo test golden` writes the replies anew: read the difference before it is
-//! committed. `cargo test redis -- --ignored` runs the scripts, and random commands, against a
-//! `redis-server` that it starts, and wants the same bytes. `REDIS_SERVER` names another program for that: a
-//! later version, or a `valkey-server`.
+//! `GOLDEN_UPDATE=1 cargo test golden` regenerates the replies: review the diff before you commit it. `cargo test redis
+//! -- --ignored` starts a `redis-server`, runs the scripts and random commands against it, and expects identical bytes.
+//! `REDIS_SERVER` selects another binary, such as a later version or `valkey-server`.
 
 mod changes;
 mod collections;
@@ -39,13 +38,13 @@ use crate::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
 use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
 
-/// Where the clock stands unless a script sets it: some day in 2023.
+/// The default clock: a day in 2023.
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// A keyspace with what a connection and the log add to it.
+/// A test fixture: a keyspace, with the state that a connection and the log would supply.
 pub(crate) struct Scene {
     pub keyspace: Keyspace,
-    /// Those of the other shards, as a command finds them that may touch any key.
+    /// The other shards' keyspaces, as in `Context::others`.
     others: Vec<Keyspace>,
     pub catalog: Arc<Catalog>,
     pub db: usize,
@@ -58,7 +57,7 @@ pub(crate) struct Scene {
     pub shards: usize,
     /// What the last command changed.
     pub changes: Vec<Change>,
-    /// What replicas of Redis are told of it.
+    /// The commands that the last command propagated to Redis replicas.
     pub propagated: Propagated,
 }
 
@@ -109,7 +108,7 @@ impl Scene {
         }
     }
 
-    /// The same commands over several shards, each as one inside another: a queued one, or a script's.
+    /// A scene with several shards. Commands run nested, as in a transaction or a script.
     pub fn with_shards(shards: usize) -> Scene {
         let others = (1..shards).map(|_| Keyspace::new(1));
         Scene {
@@ -122,7 +121,7 @@ impl Scene {
         }
     }
 
-    /// Runs one command and answers its reply's bytes.
+    /// Runs one command and returns its encoded reply.
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
         self.version += 1;
         self.changes.clear();
@@ -169,7 +168,6 @@ impl Scene {
         self.run(Args::new(decoder.inline(), decoder.spans()))
     }
 
-    /// Follows a directive.
     fn apply_directive(&mut self, directive: &str) {
         let (name, value) = directive.split_once(' ').expect("a directive has a value");
         let value: u64 = value.parse().expect("the value is a number");
@@ -185,7 +183,7 @@ impl Scene {
     }
 }
 
-/// The command that is meant, one that no client can send included.
+/// Resolves a command, including internal ones that clients cannot send.
 fn command(args: Args<'_>) -> Result<&'static Spec, Error> {
     let mut internal = table().iter().filter(|spec| spec.name.starts_with("__"));
     match internal.find(|spec| args.is(0, spec.name)) {
@@ -194,7 +192,7 @@ fn command(args: Args<'_>) -> Result<&'static Spec, Error> {
     }
 }
 
-/// A line's words, in the decoder that took them apart.
+/// Splits a line into words, which the returned decoder holds.
 fn words(line: &str) -> Decoder {
     let mut decoder = Decoder::default();
     let input = format!("{line}\r\n");
@@ -203,7 +201,7 @@ fn words(line: &str) -> Decoder {
     decoder
 }
 
-/// A line of a script that is no reply.
+/// A script line other than a reply.
 enum Step<'s> {
     Comment,
     Directive(&'s str),
@@ -216,7 +214,7 @@ fn steps(script: &str) -> impl Iterator<Item = (&str, Step<'_>)> {
             None => Step::Comment,
             Some(("#", _)) => Step::Comment,
             Some(("!", directive)) => Step::Directive(directive),
-            // A set or a push as a reply begins with the same mark, but with no blank behind it.
+            // Set and push replies start with the same characters, but without a following space.
             Some((prefix @ (">" | "~"), command)) if command.starts_with(' ') => Step::Command {
                 line: command.trim_start(),
                 comparable: prefix == ">",
@@ -264,7 +262,7 @@ fn scripts() -> Vec<PathBuf> {
     found
 }
 
-/// Where a script, as written and as played, differs first; lines of commands that `may_differ` names may.
+/// The first difference between a script and its actual output, ignoring commands for which `may_differ` is true.
 fn difference(
     path: &Path,
     script: &str,
@@ -308,11 +306,10 @@ fn golden_scripts_give_the_recorded_replies() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// Every command inside another one, as a transaction or a script runs it, with its keys on several
-/// shards.
+/// Runs every command nested, as a transaction or a script does, with the keys spread over several shards.
 #[test]
 fn golden_scripts_give_the_same_replies_on_several_shards() {
-    // What is drawn by chance, or follows the order of the table.
+    // These replies are random, or depend on hash table order.
     let may_differ = |command: &str| {
         let random = ["SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"];
         random.contains(&command) || ["SCAN", "RANDOMKEY"].contains(&command)

@@ -1,10 +1,10 @@
-//! Random commands that came after Redis 7.2, other than those on streams and on field expiry.
+//! Differential tests of commands added after Redis 7.2, except those for streams and field expiry.
 
 use super::Scene;
 use super::fuzz::compare;
 use super::redis::Redis;
 
-/// What Redis 8.8 has. The kinds of arguments are those of `grammar.rs`.
+/// Commands of Redis 8.8. The placeholders are those of `grammar.rs`.
 pub const REDIS_8: &[&str] = &[
     "SET k word",
     "SET k n [EXAT 4102444800]",
@@ -49,7 +49,7 @@ pub const REDIS_8: &[&str] = &[
     "HSCAN k 0 NOVALUES [MATCH p] [NOVALUES] [COUNT]",
 ];
 
-/// What Valkey 9.1 has, in the forms that do not conflict with Redis.
+/// Commands of Valkey 9.1, in the forms that do not conflict with Redis.
 pub const VALKEY_9: &[&str] = &[
     "SET k word",
     "GET k",

@@ -1,4 +1,4 @@
-//! A real server runs what is propagated to replicas, and holds the same data after every command.
+//! Replays the propagated commands on a real Redis server, and checks after each that the data is equal.
 //!
 //! `replica.rs` replays the same stream on our own engine. That cannot show where a command that is
 //! propagated verbatim has another effect in Redis.
@@ -104,7 +104,7 @@ impl Replica {
     }
 }
 
-/// A payload as a replica that announces no version gets it.
+/// Converts a `DUMP` payload to the form sent to a replica that announces no version.
 fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
     let (content, dialect) = unseal(payload).expect("a payload");
     let value = read_value(content, dialect, &Default::default()).expect("a value");
@@ -115,7 +115,7 @@ fn for_unknown_redis(payload: &[u8]) -> Vec<u8> {
 #[ignore = "starts a redis-server"]
 fn redis_has_equal_data_after_each_propagated_command() {
     let mut replica = Replica(Redis::start(), 0);
-    // A key that expires during the test would vanish from Redis alone: it is no real replica.
+    // Avoid short TTLs: this Redis is not a real replica, so it would expire keys on its own.
     let rest = changes::OTHER_WRITES.iter().copied();
     let rest = rest.filter(|line| !line.starts_with("PSETEX") && !line.starts_with("PEXPIRE "));
     let rest: Vec<&str> = rest.collect();

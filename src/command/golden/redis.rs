@@ -1,4 +1,4 @@
-//! The same scripts against `redis-server`.
+//! Runs `redis-server` as a reference for the golden scripts, command metadata and settings.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -16,7 +16,7 @@ use crate::rt::skip::skip;
 use super::differences::Differences;
 use super::{Scene, Step, render, scripts, steps, words};
 
-/// A `redis-server` of our own with a connection to it; ends with this value.
+/// A `redis-server` child process and a connection to it. The process is killed on drop.
 pub(crate) struct Redis {
     process: Child,
     port: u16,
@@ -28,7 +28,7 @@ pub(crate) struct Redis {
 pub(crate) struct Connection(BufReader<TcpStream>);
 
 impl Redis {
-    /// Starts one that keeps nothing on disk, on a free port of the loopback.
+    /// Starts a server without persistence on a free loopback port.
     pub fn start() -> Redis {
         let program = std::env::var("REDIS_SERVER").unwrap_or("redis-server".into());
         Redis::spawn(Path::new(&program))
@@ -71,10 +71,10 @@ impl Redis {
         }
     }
 
-    /// Whether it is a `redis` or a `valkey` of this version or a later one.
+    /// Whether the server is `name` (`redis` or `valkey`) with at least this major version.
     pub fn is(&mut self, name: &str, version: u64) -> bool {
         let info = render::reply(&self.run_line("INFO server"));
-        // A Valkey calls itself a Redis as well.
+        // Valkey reports a `redis_version` too.
         let is_valkey = info.contains("valkey_version:");
         let found = info.split_once(&format!("{name}_version:"));
         let major = found.and_then(|(_, rest)| rest.split('.').next());
@@ -93,7 +93,7 @@ impl Redis {
         }
     }
 
-    /// Whether it has what a script is about.
+    /// Whether the server meets the script's `!redis` or `!valkey` requirement.
     fn supports(&mut self, script: &str) -> bool {
         let mut wanted = script.lines().filter_map(|line| {
             let (name, version) = line.strip_prefix('!')?.split_once(' ')?;
@@ -103,7 +103,7 @@ impl Redis {
         wanted.all(|(name, version)| self.is(name, version))
     }
 
-    /// A further connection.
+    /// Opens another connection.
     pub fn connect(&self) -> Connection {
         let stream = TcpStream::connect(("127.0.0.1", self.port));
         Connection(BufReader::new(stream.expect("redis-server listens")))
@@ -117,7 +117,7 @@ impl Redis {
         self.connection.run_line(line)
     }
 
-    /// Back to an empty server and a fresh connection's state.
+    /// Empties the server and resets the connection's state.
     pub fn reset(&mut self) {
         self.run_line("HELLO 2");
         self.run_line("SELECT 0");
@@ -126,13 +126,13 @@ impl Redis {
 }
 
 impl Connection {
-    /// Runs one command and answers its reply's bytes.
+    /// Runs one command and returns the raw reply.
     pub fn run(&mut self, args: Args<'_>) -> Vec<u8> {
         self.send(args);
         self.reply()
     }
 
-    /// Sends one command; its reply is to be read.
+    /// Sends one command without reading its reply.
     pub fn send(&mut self, args: Args<'_>) {
         let mut request = Vec::new();
         encode_command(&Vec::from_iter(args.iter_from(0)), &mut request);
@@ -252,13 +252,11 @@ fn names_of(bits: u32, names: &[&str]) -> Vec<String> {
     names
 }
 
-/// Commands that take more since 7.2, or are allowed in more places, than on the servers that this
-/// runs against.
+/// Commands whose arity or flags changed in Redis 7.2, and so differ on older reference servers.
 const EXTENDED: [&str; 3] = ["wait", "zrank", "zrevrank"];
 
-/// What `COMMAND INFO` and `COMMAND DOCS` say, against the table. Summaries and complexities are
-/// not compared: 7.2 words them anew; nor are containers, which here have their subcommands' keys
-/// and flags.
+/// Compares `COMMAND INFO` and `COMMAND DOCS` with the command table. Skips summaries and complexities, whose wording
+/// differs, and container commands, which here have their subcommands' keys and flags.
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_matches_on_command_metadata() {
@@ -284,10 +282,10 @@ fn redis_matches_on_command_metadata() {
         let range = format!("], :{first}, :{last}, :{step}, [");
         let head = format!("[[\"{}\", :{}, [", spec.name, spec.arity);
         let flags = names_of(spec.flags.0, &Flags::NAMES);
-        // `skip_slowlog` and `no_async_loading` say nothing here.
+        // We do not have the flags `skip_slowlog` and `no_async_loading`.
         let mut theirs = words_after(&info, &head);
         theirs.retain(|flag| Flags::NAMES.contains(&flag.as_str()));
-        // Until 7.2 scripts could not call what may wait.
+        // Before 7.2, scripts could not call blocking commands.
         theirs.retain(|flag| flag != "noscript" || !spec.flags.has(Flags::BLOCKING));
         let categories = names_of(spec.categories().0, &Category::NAMES);
         let docs = render::reply(&redis.run_line(&format!("COMMAND DOCS {}", spec.name)));
@@ -311,7 +309,7 @@ fn redis_matches_on_command_metadata() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// A tool that asks for a setting of Redis gets an answer.
+/// `CONFIG GET` knows every Redis setting, so that tools which query one keep working.
 #[test]
 #[ignore = "starts a redis-server"]
 fn redis_has_no_setting_that_is_unknown_here() {
@@ -320,7 +318,7 @@ fn redis_has_no_setting_that_is_unknown_here() {
     let reply = redis.run_line("CONFIG GET *");
     let lines: Vec<&str> = std::str::from_utf8(&reply).unwrap().split("\r\n").collect();
     let config = Config::default();
-    // Behind the count, length and text of each name and of its value.
+    // After the array header, each setting has four lines: length and text of the name, then of the value.
     let unknown: Vec<&str> = lines[1..]
         .chunks_exact(4)
         .map(|pair| pair[1])

@@ -1,9 +1,9 @@
-//! Replies as one line of text each, told apart by type.
+//! Renders a reply as one line of text that shows its type.
 
 use crate::resp::Token;
 
-/// The reply at the start of `bytes`, which must be all of them: `+OK`, `-ERR ..`, `:1`, `"bulk"`,
-/// `nil`, `nil-array`, `[..]`, `~[..]` (set), `{..}` (map, keys and values alternating), `,1.5`.
+/// Renders `bytes`, which must hold exactly one reply: `+OK`, `-ERR ..`, `:1`, `"bulk"`, `nil`, `nil-array`, `[..]`,
+/// `~[..]` (set), `{..}` (map, keys and values alternating), `,1.5`.
 pub fn reply(bytes: &[u8]) -> String {
     let mut rest = bytes;
     let text = take(&mut rest);

@@ -9,7 +9,7 @@ use crate::value::{StreamId, ValueRef};
 
 use super::{Scene, keyspaces};
 
-/// What a key holds, in texts that do not depend on how it came about; and its expiry.
+/// A key's value in canonical form, and its expiry.
 type KeyState = (Vec<Vec<u8>>, u64);
 
 /// A replica of a [`Scene`].
@@ -20,10 +20,10 @@ impl Replica {
         Replica(Scene::new())
     }
 
-    /// Carries out what it is told of the last command.
+    /// Applies the commands that the last command propagated.
     ///
     /// # Panics
-    /// When it is refused something, when Redis 7 does not know it, or when it does not hold the same behind it.
+    /// If one of them fails or is unknown to Redis 7, or if the data differs afterwards.
     pub fn replay(&mut self, scene: &Scene, command: &[Vec<u8>]) {
         let escaped = |words: &[Vec<u8>]| -> Vec<String> {
             let words = words.iter();
@@ -49,10 +49,11 @@ impl Replica {
                 "{}",
                 spec.name
             );
-            // Who reads all the time would have all of the stream sent each time.
+            // Otherwise every read by a consumer would send the entire stream.
             let is_read = command[0].eq_ignore_ascii_case(b"xreadgroup");
             assert!(!is_read || spec.name != "restore", "{:?}", escaped(command));
-            // For what its source tells it, nothing is past its expiry. Consumers have their own times.
+            // A replica expires nothing while it applies its primary's commands. Stream commands need the real time for
+            // consumer timestamps.
             let is_stream_command = spec.name.starts_with('x');
             (self.0.db, self.0.now_ms) =
                 (db.into(), if is_stream_command { scene.now_ms } else { 0 });

@@ -14,7 +14,7 @@ use super::grammar::{generate, generate_with, pick, with_args};
 use super::redis::Redis;
 use super::{Scene, render};
 
-/// Trimming with regard to groups, and released entries. For [`generate`].
+/// Templates for trimming that respects consumer groups, and for entries released by `XNACK`.
 pub const REFERENCES: &[&str] = &[
     "XADD a 99-* x y",
     "XADD a 99-* x y",
@@ -49,14 +49,15 @@ pub const REFERENCES: &[&str] = &[
     "XRANGE a - +",
 ];
 
-/// Writes about producers whose effect does not depend on the clock. For [`generate`].
+/// Templates for idempotent-producer writes whose effect does not depend on the clock.
 pub const IDEMPOTENCY: &[&str] = &[
     "XCFGSET a IDMP-MAXSIZE n [IDMP-DURATION t]",
     "XIDMPRECORD a consumer i 99-1",
     "COPY a ab REPLACE",
 ];
 
-/// The order in which released entries are claimed. None is deleted: `XREADGROUP` would forget it only here.
+/// Templates that test the order in which released entries are claimed. No pending entry is deleted, because only our
+/// `XREADGROUP` would drop it from the pending list.
 const CLAIMS: &[&str] = &[
     "XADD a 99-* x y",
     "XGROUP CREATE a g 0 MKSTREAM",
@@ -125,7 +126,7 @@ fn comparable(command: &str, reply: &[u8]) -> String {
         let is_time = number.abs_diff(now_ms() as i64) < 3_600_000 || name.ends_with("-time\"");
         match is_idle || is_time || name.contains("radix-tree") {
             true => "*".into(),
-            // The lag of a group whose count is ahead of its stream is negative there.
+            // Redis reports a negative lag for a group whose read count is ahead of its stream.
             false if name == "\"lag\"" => number.max(0).to_string(),
             false => item.to_string(),
         }
@@ -139,7 +140,7 @@ fn state(reply: Vec<u8>) -> String {
     comparable("XINFO", &reply)
 }
 
-/// Empties the server, and makes a scene with the same size of blocks.
+/// Empties the server, and returns a fixture with the same stream block size.
 fn start_round(redis: &mut Redis, seed: u64) -> Scene {
     let (name, entries) = ("stream-node-max-entries", ["3", "100"][seed as usize % 2]);
     redis.reset();
@@ -158,7 +159,8 @@ fn bulk(reply: &[u8]) -> Option<&[u8]> {
     reply.get(start..reply.len() - 2)
 }
 
-/// Runs up to 100 commands on both sides, those that `is_wanted`, and compares each reply and the state after it.
+/// Generates 100 commands, runs those that pass `is_wanted` on both servers, and compares each reply and the state
+/// after it.
 fn compare_round(
     redis: &mut Redis,
     scene: &mut Scene,
@@ -218,14 +220,14 @@ fn redis_8_matches_on_random_stream_commands_and_exchanges_dumps() {
             b"+OK\r\n"
         );
         assert_eq!(state(scene.run_line(STATE)), expected, "seed {seed}");
-        // Only the type of Redis 8.8 holds all counters. Both derive the same ones from an older type.
+        // Only the RDB type of Redis 8.8 stores all counters. From an older type, both servers derive the same ones.
         if ours[0] == 27 {
             assert_eq!(state(redis.run_line(STATE)), expected, "seed {seed}");
             exchanged += 1;
         }
         with_args(&restore(ours), |args| scene.run(args));
-        // Iids and the order of released entries show only in further commands.
-        // A restored stream has other blocks here, on which these trims depend.
+        // Idempotency ids and the order of released entries are visible only through further commands. Skip trims that
+        // depend on block boundaries, which differ here after `RESTORE`.
         let is_wanted = |line: &str| !line.contains('~') && !line.contains("ACKED");
         if let Err((command, report)) =
             compare_round(&mut redis, &mut scene, grammar, seed + 1, is_wanted)
@@ -265,7 +267,7 @@ fn each_in_aof(redis: &mut Redis, mut each: impl FnMut(Args<'_>)) {
     }
 }
 
-/// An AOF holds what a replica is sent, after the commands of a rewrite.
+/// An AOF holds the commands of a rewrite, followed by the same commands that a replica receives.
 #[test]
 fn redis_8_is_replayed_from_its_aof() {
     let Some(mut redis) = Redis::start_pinned("redis-8") else {

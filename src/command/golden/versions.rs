@@ -1,4 +1,4 @@
-//! What cluster version 2 changed: a log of version 1 must replay to the replies that it had.
+//! Behaviour that changed in cluster version 2: a version 1 log must still replay with its original replies.
 
 use crate::catalog::{Catalog, version};
 use crate::rdb::seal;

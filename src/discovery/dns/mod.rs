@@ -56,7 +56,7 @@ impl DnsSource {
 
     fn resolve_with(&mut self, mut resolver: Resolver) -> Result<Vec<String>, String> {
         if let Some(server) = self.server {
-            // It may know nothing of this machine's domains, so it gets the name as written first.
+            // An explicit server may not know this machine's search domains, so try the name as written first.
             (resolver.servers, resolver.ndots) = (vec![server], 0);
         }
         if !self.name.starts_with('_') {

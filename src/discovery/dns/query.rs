@@ -19,14 +19,14 @@ const NAME_BYTES_MAX: usize = 253;
 /// The EDNS record at the end of a query.
 const OPT_BYTES: usize = 11;
 
-/// How long a server may take before it is asked again, or the next one.
+/// How long to wait for a server before retrying, or trying the next one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Response codes: FORMERR and NXDOMAIN.
 const FORMAT_ERROR: u8 = 1;
 const NO_NAME: u8 = 3;
 
-/// What a record says.
+/// The data of a resource record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     Address(IpAddr),
@@ -37,10 +37,10 @@ pub enum Record {
     },
 }
 
-/// The records of one type. A name that does not exist has none.
+/// Queries the records of one type. A name that does not exist has none.
 ///
 /// # Errors
-/// The server is silent, or reports a failure.
+/// The server times out or reports a failure.
 pub fn lookup(server: SocketAddr, name: &str, kind: u16) -> Result<Vec<Record>, String> {
     let text = |error: io::Error| match error.kind() {
         ErrorKind::WouldBlock => "timed out".to_string(),
@@ -97,10 +97,10 @@ fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(response)
 }
 
-/// A question (RFC 1035, 4.1), with an id that a stranger cannot guess.
+/// Encodes a query (RFC 1035, 4.1), with a random id to prevent spoofing.
 pub fn encode_query(name: &str, kind: u16) -> Result<Vec<u8>, String> {
     let id: u16 = rand::random();
-    // Recursion is desired; one question; one record more, which says how long an answer may be.
+    // Recursion desired, one question, and one EDNS record with the maximum response size.
     let mut bytes = id.to_be_bytes().to_vec();
     bytes.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 1]);
     let labels = name.trim_end_matches('.');
@@ -135,7 +135,7 @@ fn is_response(response: &[u8], query: &[u8]) -> bool {
     header[..2] == query[..2] && header[2] & 0x80 != 0 && is_same
 }
 
-/// What an answer says of the kind that was asked for.
+/// Returns the response's records of type `kind`.
 fn parse_response(response: &[u8], query: &[u8], kind: u16) -> Result<Vec<Record>, String> {
     let truncated = || "truncated DNS response".to_string();
     if !is_response(response, query) {
@@ -178,10 +178,10 @@ impl Reader<'_> {
         Some(u16::from_be_bytes(*number))
     }
 
-    /// A name, which may go on elsewhere in the answer.
+    /// Reads a name, following compression pointers.
     fn name(&mut self) -> Option<String> {
         let (mut name, mut at, mut end) = (String::new(), self.at, None);
-        // Each step leads further back, or is one of at most 127 labels.
+        // A name has at most 127 labels. The bound also ends pointer loops.
         for _ in 0..255 {
             let length = usize::from(*self.bytes.get(at)?);
             match length {
@@ -205,7 +205,7 @@ impl Reader<'_> {
         None
     }
 
-    /// A record; the inner `None` is one of another kind (`CNAME` on the way).
+    /// Reads a record. The inner `None` means another type, such as an intermediate `CNAME`.
     fn record(&mut self, wanted: u16) -> Option<Option<Record>> {
         self.name()?;
         let kind = self.read_u16()?;
@@ -233,7 +233,7 @@ impl Reader<'_> {
 mod tests {
     use super::*;
 
-    /// An answer with a name that goes on elsewhere, an alias on the way, and two addresses.
+    /// A response with a compressed name, a `CNAME` and two addresses.
     fn sample_response(query: &[u8]) -> Vec<u8> {
         let mut bytes = query[..query.len() - 11].to_vec();
         (bytes[2], bytes[3], bytes[7], bytes[11]) = (0x81, 0x80, 3, 0);

@@ -14,19 +14,19 @@ pub const PORT: u16 = 53;
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: usize = 15;
 
-/// How often each server is asked.
+/// Attempts per server.
 const TRIES: usize = 2;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resolver {
     pub servers: Vec<SocketAddr>,
     search: Vec<String>,
-    /// A name with at least so many dots is tried as it is before the search list.
+    /// A name with at least this many dots is tried as written before the search list.
     pub ndots: usize,
 }
 
 impl Resolver {
-    /// The system's configuration as it is now.
+    /// Reads the system's current configuration.
     pub fn system() -> Resolver {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let mut text = read("/etc/resolv.conf");

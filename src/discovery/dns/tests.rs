@@ -1,4 +1,4 @@
-//! Against dnsmasq on loopback. It answers for `test`, and refuses whatever else it has no record of.
+//! Tests against dnsmasq on loopback. It is authoritative for `test`, and refuses other unknown names.
 
 use super::*;
 use crate::discovery::server_tests::TestServer;

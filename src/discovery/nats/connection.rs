@@ -1,6 +1,6 @@
 //! A connection in NATS' client protocol: `INFO`, an optional TLS handshake, `CONNECT`, then `SUB`, `PUB` and `MSG`.
 //!
-//! Every request ends with `PING`. Its `PONG` shows that the server has accepted all before it, and is still there.
+//! Every request ends with `PING`. The `PONG` shows that the server is alive and has accepted everything before it.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,7 +14,7 @@ use crate::discovery::TIMEOUT;
 
 use super::url::{Login, TlsOptions, Url};
 
-/// Bytes of a line, and of a message: an address is far shorter.
+/// Maximum size of a line or message. An address is far shorter.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 pub struct Connection(BufReader<Transport>);
@@ -24,7 +24,7 @@ struct Transport {
     tls: Option<ClientConnection>,
 }
 
-/// A socket whose reads end at a deadline, however slowly the bytes come.
+/// A socket with an overall read deadline, which trickling bytes do not extend.
 struct Socket {
     stream: TcpStream,
     deadline: Instant,
@@ -74,7 +74,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Publishes a message, and passes on those that have come since the last call.
+    /// Publishes a message, and calls `receive` for each message received since the last call.
     ///
     /// # Errors
     /// The connection is unusable afterwards.
@@ -96,7 +96,7 @@ impl Connection {
     }
 
     fn start_tls(&mut self, url: &Url, options: &TlsOptions) -> io::Result<()> {
-        // Plain text that is already buffered must not pass for a part of the session.
+        // Discard buffered plain text, so that it is not mistaken for data of the TLS session.
         self.0.consume(self.0.buffer().len());
         let name = ServerName::try_from(url.host.clone()).map_err(io::Error::other)?;
         let config = options.load().map_err(io::Error::other)?;

@@ -24,7 +24,7 @@ use super::{ADDRESSES_MAX, Discover};
 use connection::Connection;
 use url::Url;
 
-/// How long an address counts after its last message.
+/// How long an address stays valid after its last message.
 const ADDRESS_TTL: Duration = Duration::from_secs(30);
 
 pub struct NatsSource {
@@ -36,7 +36,7 @@ pub struct NatsSource {
 
 impl NatsSource {
     /// # Errors
-    /// What is wrong with the URL.
+    /// The URL is invalid.
     pub fn new(url: &str, local: &NodeAddress) -> Result<NatsSource, String> {
         Ok(NatsSource {
             url: Url::parse(url)?,

@@ -1,4 +1,4 @@
-//! Against `nats-server` on loopback, and a mock for what the packaged version lacks.
+//! Tests against `nats-server` on loopback, with a mock for features that the packaged version lacks.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -104,7 +104,7 @@ fn required_tls_verifies_both_sides() {
     for url in [
         format!("tls://s3cret@{address}/a?ca={other}/ca.pem&{client}"),
         format!("tls://s3cret@localhost:{port}/a?ca={files}/ca.pem&{client}"),
-        // Upgraded, and checked against the system's authorities.
+        // Upgraded to TLS, and verified against the system's CA certificates.
         format!("nats://s3cret@{address}/a"),
     ] {
         let error = failure(&url);
@@ -123,7 +123,7 @@ fn optional_tls_follows_the_scheme() {
     assert!(failure(&format!("tls://s3cret@{address}/b")).contains("certificate"));
 }
 
-/// Also: operations in lower case, a `PING` of the server, a reply subject, and messages that are no addresses.
+/// Also covers lower-case operations, a server `PING`, a reply subject, and messages that are not addresses.
 #[test]
 fn handshake_first_starts_tls_before_info() {
     let folder = certificates();

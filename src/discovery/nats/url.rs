@@ -38,7 +38,7 @@ pub struct Url {
     pub host: String,
     pub port: u16,
     pub subject: String,
-    /// To be tried in turn. Release 1286908 did not percent-decode, so the literal text follows the decoded one.
+    /// Tried in order: the percent-decoded login, then the literal one, for compatibility with release 1286908.
     pub logins: Vec<Login>,
     /// Set for `tls://`, which never falls back to plain text.
     pub tls: Option<TlsOptions>,
@@ -46,7 +46,7 @@ pub struct Url {
 
 impl Url {
     /// # Errors
-    /// What is wrong with it.
+    /// The URL is invalid.
     pub fn parse(text: &str) -> Result<Url, String> {
         let (scheme, rest) = text.split_once("://").ok_or(EXPECTED)?;
         let (authority, path) = rest.split_once('/').ok_or(EXPECTED)?;
@@ -127,7 +127,7 @@ impl TlsOptions {
     /// Reads the files. Each connection does so, because certificates are renewed.
     ///
     /// # Errors
-    /// What is wrong with a file.
+    /// A file is unreadable or invalid.
     pub fn load(&self) -> Result<Arc<ClientConfig>, String> {
         let identity = self
             .certificate

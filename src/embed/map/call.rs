@@ -1,4 +1,4 @@
-//! One typed call.
+//! The future that `Map` operations return.
 
 use std::fmt;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use crate::config::{Consistency, Durability};
 use crate::inprocess::{Call, Error};
 use crate::sync::block_on;
 
-/// Levels of a call, where they differ from the node's.
+/// A call's overrides of the node's consistency and durability levels.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Levels {
     consistency: Option<Consistency>,
@@ -18,7 +18,7 @@ pub(super) struct Levels {
 }
 
 impl Levels {
-    /// The call, at these levels.
+    /// Applies the overrides to `call`.
     pub fn apply(self, mut call: Call) -> Call {
         if let Some(level) = self.consistency {
             call = call.at(level);
@@ -30,14 +30,14 @@ impl Levels {
     }
 }
 
-/// A question to a [`Map`](super::Map) on its way. A future of any executor, or
-/// [waited for](Asked::wait) by a thread. Nothing is sent before it is polled for the first time.
+/// A pending [`Map`](super::Map) operation. Await it on any executor, or block with [`wait`](Asked::wait). Nothing is
+/// sent until it is first polled.
 ///
 /// # Errors
-/// Those of a [`Call`], and `WRONGTYPE` where what is stored is not of the map's types.
+/// The same as for a [`Call`], and `WRONGTYPE` if the stored data does not match the map's types.
 ///
 /// # Cancel safety
-/// That of a [`Call`].
+/// The same as for a [`Call`].
 #[must_use = "nothing happens until it is awaited, or waited for"]
 pub struct Asked<T> {
     levels: Levels,
@@ -62,19 +62,19 @@ impl<T> Asked<T> {
         }
     }
 
-    /// How fresh what it reads must be.
+    /// Sets the consistency level of the operation's reads.
     pub fn at(mut self, consistency: Consistency) -> Self {
         self.levels.consistency = Some(consistency);
         self
     }
 
-    /// How durable what it writes must be before it is answered.
+    /// Sets the durability level that the operation's writes must reach before it completes.
     pub fn with(mut self, durability: Durability) -> Self {
         self.levels.durability = Some(durability);
         self
     }
 
-    /// Waits for the answer on this thread. Not for threads that run an executor.
+    /// Blocks until the operation completes. Do not call it from async code.
     ///
     /// # Errors
     /// See [`Asked`].

@@ -1,4 +1,4 @@
-//! Values of any type as bytes, and back.
+//! Serialization of map keys and values.
 
 use std::error::Error;
 use std::io::Cursor;
@@ -7,48 +7,46 @@ use serde::de::DeserializeOwned;
 use serde::de::value::{BorrowedStrDeserializer, I64Deserializer, U64Deserializer};
 use serde::{Deserialize, Serialize};
 
-/// Why something has no encoding, or is none.
+/// An encoding or decoding error.
 pub type CodecError = Box<dyn Error + Send + Sync>;
 
-/// How a [`Map`](super::Map) stores its keys and values. It must stay the same for as long as the map does.
+/// The storage format of a [`Map`](super::Map)'s keys and values. It must not change while the map exists.
 pub trait Codec: Send + Sync + 'static {
-    /// The value as bytes.
+    /// Encodes a value.
     ///
     /// # Errors
-    /// What of it cannot be stored.
+    /// The value cannot be serialized.
     fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError>;
 
-    /// The value that the bytes stand for.
+    /// Decodes a value.
     ///
     /// # Errors
-    /// They are no `T`.
+    /// The bytes are not a valid `T`.
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>;
 
-    /// The key as bytes: equal keys have equal ones, and others have others. As [`Codec::encode`] unless
-    /// said otherwise.
+    /// Encodes a key. Two keys must have the same encoding if and only if they are equal. Defaults to
+    /// [`Codec::encode`].
     ///
     /// # Errors
-    /// What of it cannot be stored.
+    /// The key cannot be serialized.
     fn encode_key<T: Serialize + ?Sized>(key: &T) -> Result<Vec<u8>, CodecError> {
         Self::encode(key)
     }
 
-    /// The key that the bytes stand for.
+    /// Decodes a key.
     ///
     /// # Errors
-    /// They are no `T`.
+    /// The bytes are not a valid `T`.
     fn decode_key<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         Self::decode(bytes)
     }
 }
 
-/// [MessagePack](https://msgpack.org), structs with the names of their fields: a field that is new may
-/// have a default (`#[serde(default)]`), one that is gone is passed over, and scripts read values by
-/// `cmsgpack.unpack`.
+/// The default codec: [MessagePack](https://msgpack.org) with named struct fields. A new field can have a default
+/// (`#[serde(default)]`), a removed field is skipped, and scripts can read values with `cmsgpack.unpack`.
 ///
-/// Keys that are text or whole numbers are stored as people write them, so that `HGET sessions ada` and
-/// `HGET visits 7` find them. Keys of a type that takes both text and numbers (an untagged enum) need a
-/// codec of their own.
+/// String and integer keys are stored as plain text, so that `HGET sessions ada` and `HGET visits 7` find them. A key
+/// type that can be either (an untagged enum) needs a custom codec.
 #[derive(Debug, Clone, Copy)]
 pub struct MessagePack;
 
@@ -60,7 +58,7 @@ impl Codec for MessagePack {
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         let mut reader = rmp_serde::Deserializer::new(Cursor::new(bytes));
         let value = T::deserialize(&mut reader)?;
-        // Of another type, a value may begin like one of this.
+        // Reject trailing bytes: a value of another type may start with a valid `T`.
         let read = reader.position();
         if read < bytes.len() as u64 {
             return Err(format!("it would end after {read} bytes").into());
@@ -97,7 +95,7 @@ impl Codec for MessagePack {
     }
 }
 
-/// Whether a value that begins so in MessagePack is stored otherwise as a key.
+/// Whether this MessagePack marker starts a string or an integer. Such keys are stored as plain text instead.
 fn is_text_or_number(first: u8) -> bool {
     matches!(first, 0x00..=0x7f | 0xa0..=0xbf | 0xcc..=0xd3 | 0xd9..=0xdb | 0xe0..=0xff)
 }

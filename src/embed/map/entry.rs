@@ -1,4 +1,4 @@
-//! The place of a key in a map.
+//! The entry API of `Map`.
 
 use std::fmt;
 
@@ -13,8 +13,8 @@ use super::codec::{Codec, MessagePack};
 
 type Change<V> = Box<dyn FnMut(&mut V) + Send>;
 
-/// The place of a key in a [`Map`], from [`Map::entry`]. Nothing happens before one of the `or_` calls
-/// is awaited or waited for.
+/// A key's entry in a [`Map`], from [`Map::entry`]. Nothing happens until the result of an `or_` method is awaited or
+/// waited for.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -49,13 +49,13 @@ where
         }
     }
 
-    /// Changes the value where there is one. `change` may be asked again, of a newer value.
+    /// Modifies the value if the key exists. `change` is called again after a concurrent write.
     pub fn and_modify(mut self, change: impl FnMut(&mut V) + Send + 'static) -> Self {
         self.changes.push(Box::new(change));
         self
     }
 
-    /// The value, changed as was said, or else this one, which is there then.
+    /// Inserts `value` if the key is absent. Returns the inserted or modified value.
     pub fn or_insert(self, value: V) -> Asked<V>
     where
         V: Clone,
@@ -63,7 +63,7 @@ where
         self.or_insert_with(move || value.clone())
     }
 
-    /// The value, changed as was said, or else the default one, which is there then.
+    /// Inserts the default value if the key is absent. Returns the inserted or modified value.
     pub fn or_default(self) -> Asked<V>
     where
         V: Default,
@@ -71,7 +71,7 @@ where
         self.or_insert_with(V::default)
     }
 
-    /// The value, changed as was said, or else the one that `make` makes, which is there then.
+    /// Inserts the result of `make` if the key is absent. Returns the inserted or modified value.
     pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
         let mut changes = self.changes;
         self.map.lazy_call(self.key, |map, key, levels| async move {

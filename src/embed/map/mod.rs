@@ -1,4 +1,4 @@
-//! A map of the application's own types, replicated: a hash under one key.
+//! A typed, replicated map, stored as a hash under one key.
 
 mod call;
 mod codec;
@@ -29,8 +29,8 @@ pub use call::Asked;
 pub use codec::{Codec, CodecError, MessagePack};
 pub use entry::Entry;
 
-/// Puts one value in the place of another, and answers whether it did. Its arguments: the field, then
-/// `1` and the value that should be there, or `0` and nothing; the new one in the same way.
+/// Compare-and-swap script for one field; returns 1 if it swapped. Its arguments are the field, the expected value and
+/// the new value. Each value is a pair: `1` and the bytes, or `0` and an empty string if absent.
 const SWAP: &str = "\
 local found = redis.call('HGET', KEYS[1], ARGV[1]) \
 if found ~= (ARGV[2] == '1' and ARGV[3]) then return 0 end \
@@ -38,11 +38,10 @@ if ARGV[4] == '1' then redis.call('HSETEX', KEYS[1], 'KEEPTTL', 'FIELDS', 1, ARG
 else redis.call('HDEL', KEYS[1], ARGV[1]) end \
 return 1";
 
-/// What a map is of, whatever thread has it.
+/// Marks the type parameters without affecting `Send` and `Sync`.
 type Types<K, V, C> = fn() -> (K, V, C);
 
-/// A map of the application's own types that all nodes of the cluster have in common, from
-/// [`Node::map`].
+/// A typed map that is replicated to all nodes of the cluster. Created by [`Node::map`].
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -59,7 +58,7 @@ type Types<K, V, C> = fn() -> (K, V, C);
 /// let visitors = node.map::<u64, Visitor>("visitors");
 /// visitors.insert(&7, &Visitor { name: "Ada".into(), visits: 1 }).wait()?;
 ///
-/// // Whoever else counts, on whichever node: no visit is lost.
+/// // Concurrent updates from any node are not lost.
 /// let again = visitors.update(&7, |found| {
 ///     found.map(|ada| Visitor { visits: ada.visits + 1, ..ada })
 /// });
@@ -74,11 +73,11 @@ type Types<K, V, C> = fn() -> (K, V, C);
 /// # }
 /// ```
 ///
-/// It is a hash in database 0, and Redis clients see it as one: `HGETALL visitors`. [`MessagePack`] says
-/// how keys and values are stored, unless another [`Codec`] does. All of a map lies on one core. A call
-/// costs O(1) there, unless said otherwise.
+/// The map is an ordinary hash in database 0, which Redis clients can read: `HGETALL visitors`. Keys and values are
+/// encoded with [`MessagePack`] or another [`Codec`]. One shard holds the entire map. Operations are O(1) unless
+/// documented otherwise.
 ///
-/// A handle: cheap to clone, and it keeps the node running.
+/// A `Map` is a handle: it is cheap to clone, and keeps the node running.
 pub struct Map<K, V, C = MessagePack> {
     node: Node,
     name: Arc<[u8]>,
@@ -86,7 +85,7 @@ pub struct Map<K, V, C = MessagePack> {
 }
 
 impl Node {
-    /// A map of the application's own types, stored under the key `name`: see [`Map`].
+    /// Returns a handle to the typed [`Map`] stored under the key `name`.
     pub fn map<K, V>(&self, name: &str) -> Map<K, V>
     where
         K: Serialize + DeserializeOwned + Send + 'static,
@@ -106,7 +105,7 @@ where
     V: Serialize + DeserializeOwned + Send + 'static,
     C: Codec,
 {
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get<Q>(&self, key: &Q) -> Asked<Option<V>>
     where
         K: Borrow<Q>,
@@ -117,7 +116,7 @@ where
         })
     }
 
-    /// Whether there is such a key.
+    /// Returns whether the key exists.
     pub fn contains<Q>(&self, key: &Q) -> Asked<bool>
     where
         K: Borrow<Q>,
@@ -129,7 +128,7 @@ where
         })
     }
 
-    /// Sets the value of a key, for good. Answers whether the key is new.
+    /// Sets the value of a key, without expiry. Returns whether the key is new.
     pub fn insert(&self, key: &K, value: &V) -> Asked<bool> {
         self.lazy_call(
             self.pair(key, value),
@@ -140,7 +139,7 @@ where
         )
     }
 
-    /// Sets the value of a key that is gone after `time`, which counts in ms.
+    /// Sets the value of a key, which expires after `time` (millisecond precision).
     pub fn insert_for(&self, key: &K, value: &V, time: Duration) -> Asked<()> {
         self.lazy_call(
             self.pair(key, value),
@@ -153,7 +152,7 @@ where
         )
     }
 
-    /// Has a key go after `time`, which counts in ms. Answers whether there is such a key.
+    /// Makes a key expire after `time` (millisecond precision). Returns whether the key exists.
     pub fn expire<Q>(&self, key: &Q, time: Duration) -> Asked<bool>
     where
         K: Borrow<Q>,
@@ -167,7 +166,7 @@ where
         })
     }
 
-    /// Removes a key. Answers its value.
+    /// Removes a key and returns its value.
     pub fn remove<Q>(&self, key: &Q) -> Asked<Option<V>>
     where
         K: Borrow<Q>,
@@ -180,7 +179,7 @@ where
         })
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> Asked<usize> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
             let reply = map.run("HLEN", &[], levels).await?;
@@ -188,7 +187,7 @@ where
         })
     }
 
-    /// Whether there is no key.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> Asked<bool> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
             let reply = map.run("HLEN", &[], levels).await?;
@@ -196,7 +195,7 @@ where
         })
     }
 
-    /// Removes all keys. O(keys), away from the core that serves.
+    /// Removes all keys. The O(keys) work of freeing them runs in the background.
     pub fn clear(&self) -> Asked<()> {
         self.lazy_call(Ok(()), |map, (), levels| async move {
             map.run("UNLINK", &[], levels).await?;
@@ -204,11 +203,11 @@ where
         })
     }
 
-    /// Changes the value of a key, or its being there: `change` is given what is there, and gives what
-    /// shall be. It is asked again where somebody else came between. Answers what is there then.
+    /// Atomically inserts, updates or removes a key. `change` maps the current value to the new one, with `None` for
+    /// absent, and is called again after a concurrent write. Returns the new value.
     ///
     /// # Errors
-    /// Those of a [`Call`](crate::Call): behind [`Error::Uncertain`], the change may have been made.
+    /// The same as for a [`Call`](crate::Call). After [`Error::Uncertain`], the change may have been applied.
     pub fn update<Q>(
         &self,
         key: &Q,
@@ -223,8 +222,8 @@ where
         })
     }
 
-    /// Sets the value of a key (or removes it) where it is `expected`, or where there is none and none is
-    /// expected. Answers whether it was.
+    /// Sets a key to `new` if its value equals `expected`. In both, `None` means absent. Returns whether the value
+    /// matched.
     pub fn compare_and_set<Q>(&self, key: &Q, expected: Option<V>, new: Option<V>) -> Asked<bool>
     where
         K: Borrow<Q>,
@@ -245,7 +244,7 @@ where
         })
     }
 
-    /// The place of a key, to be filled or changed.
+    /// Returns the key's [`Entry`], to insert or modify its value.
     pub fn entry<Q>(&self, key: &Q) -> Entry<K, V, C>
     where
         K: Borrow<Q>,
@@ -254,14 +253,14 @@ where
         Entry::new(self.clone(), self.key(key))
     }
 
-    /// All keys with their values, in no order; after an error it ends. A key that stays meanwhile is met,
-    /// one that comes or goes may be. Not for threads that run an executor.
+    /// Iterates over all entries in arbitrary order, and stops after an error. Keys that are inserted or removed
+    /// meanwhile may be missed; all others are returned. Blocks, so do not use it from async code.
     pub fn iter(&self) -> impl Iterator<Item = Result<(K, V), Error>> + Send + use<K, V, C> {
         let mut stream = Box::pin(self.stream());
         std::iter::from_fn(move || block_on(stream.next()))
     }
 
-    /// As [`Map::iter`], for tasks.
+    /// The async version of [`Map::iter`].
     pub fn stream(&self) -> impl Stream<Item = Result<(K, V), Error>> + Send + use<K, V, C> {
         let map = self.clone();
         let pages = stream::try_unfold(Some(b"0".to_vec()), move |cursor| {
@@ -278,7 +277,7 @@ where
             .try_flatten()
     }
 
-    /// Some entries, and where to go on, if there are more.
+    /// Returns one page of entries, and the next cursor if there are more.
     async fn page(&self, cursor: &[u8]) -> Result<(Vec<(K, V)>, Option<Vec<u8>>), Error> {
         let args: [&[u8]; 3] = [cursor, b"COUNT", b"256"];
         let reply = self.run("HSCAN", &args, Levels::default()).await?;
@@ -295,7 +294,7 @@ where
         Ok((pairs.collect::<Result<_, Error>>()?, next))
     }
 
-    /// The same map, stored by another codec: the one that it has had from its beginning.
+    /// Returns a handle that uses the codec `D`. A map must use the same codec for its entire lifetime.
     pub fn codec<D: Codec>(self) -> Map<K, V, D> {
         Map {
             node: self.node,
@@ -304,7 +303,7 @@ where
         }
     }
 
-    /// A question that `work` answers once it is polled, with a handle of its own.
+    /// Builds a lazy call that runs `work` on a clone of this handle when first polled.
     fn lazy_call<T, A, F>(
         &self,
         args: Result<A, Error>,
@@ -325,7 +324,7 @@ where
             .await
     }
 
-    /// What is stored for a key, and what that stands for.
+    /// Returns a key's stored bytes and decoded value.
     async fn fetch(
         &self,
         key: &[u8],

@@ -82,7 +82,7 @@ fn entries_expire_after_their_ttl() {
         std::thread::sleep(Duration::from_millis(2));
     }
     assert_eq!(map.get(&2).wait(), Ok(Some(2)));
-    // What changes a value leaves it its time.
+    // An update keeps the TTL.
     map.update(&2, |found| found.map(|value| value + 1))
         .wait()
         .unwrap();

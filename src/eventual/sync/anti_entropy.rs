@@ -19,10 +19,10 @@ use crate::rt;
 use super::exchange::{COMPARE, END, Exchange, FETCH, MERGE, put_position};
 use super::peer::Peer;
 
-/// Slices are 2^20 at most: one has a key or two then.
+/// At most 2^20 slices, each then holding only a key or two.
 const PREFIX_BITS_MAX: u8 = 20;
 
-/// What one node lacks, or has otherwise: the keys to be brought, and those to be given.
+/// Diffs two sorted lists. Returns the keys to fetch from the peer and the keys to send to it.
 fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
     let (mut to_fetch, mut to_send) = (Vec::new(), Vec::new());
     let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());
@@ -40,7 +40,7 @@ fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
                 if let (Some(one), Some(other)) = (ours.next(), theirs.next())
                     && one.fingerprint != other.fingerprint
                 {
-                    // Of one write, each may know something that was added to it.
+                    // With equal write stamps, or a counter, each side may have changes that the other lacks.
                     to_send.extend(one.should_send(other).then_some(one));
                     to_fetch.extend(other.should_send(one).then_some(other));
                 }
@@ -49,7 +49,7 @@ fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
     }
 }
 
-/// The places of as many items as one call takes, and their bytes.
+/// Takes as many items as fit in one request. Returns their encoded positions and their records' total size.
 fn next_positions(items: &mut &[Item]) -> Option<(Bytes, usize)> {
     let (mut positions, mut bytes) = (BytesMut::new(), 0);
     while let Some((item, rest)) = items.split_first()
@@ -62,7 +62,7 @@ fn next_positions(items: &mut &[Item]) -> Option<(Bytes, usize)> {
     (!positions.is_empty()).then(|| (positions.freeze(), bytes))
 }
 
-/// A list in order, and a number that stands for all of it.
+/// Merges the cores' lists into one sorted list, and computes its digest.
 fn sorted(lists: &[Vec<u8>]) -> (Vec<Item>, u64) {
     let mut all: Vec<Item> = lists.iter().flat_map(|list| items(list)).collect();
     all.sort_unstable();
@@ -75,11 +75,11 @@ fn sorted(lists: &[Vec<u8>]) -> (Vec<Item>, u64) {
 }
 
 impl Exchange {
-    /// Begins to compare with the member that needs it most, if one does.
+    /// Starts anti-entropy with the least recently compared peer that is due, if any.
     pub(super) fn compare_when_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
         let since = |ms: u64| now_ms.saturating_sub(ms);
         let is_due = |peer: &&Rc<Peer>| {
-            // One that has the data comes first.
+            // During the initial sync, only a peer that has the data can help.
             let may_help = !self.is_loading.get() || !peer.is_loading.get();
             let is_late = since(peer.compared_ms.get()) >= EVENTUAL_COMPARE_MS;
             let is_needed = peer.has_gap.get() || is_late || peer.compared_ms.get() == 0;
@@ -106,11 +106,11 @@ impl Exchange {
         });
     }
 
-    /// Compares everything with a member. `None` where that did not come to its end.
+    /// Compares all keys with a peer. Returns `None` if the comparison did not complete.
     async fn compare(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
         let (started_ms, theirs) = (clock::monotonic_ms(), peer.purged_up_to.get());
         let since = self.purged_up_to.get().max(theirs);
-        // From small slices to such as take their time: how many keys there are on both sides shows on the way.
+        // Start with the smallest slices, and adapt their size to the key counts found.
         let (mut start, mut prefix_bits) = (Some(0), PREFIX_BITS_MAX);
         while let Some(at) = start {
             let slice = OrderSlice::starting_at(at, prefix_bits);
@@ -130,7 +130,7 @@ impl Exchange {
         let took_ms = clock::monotonic_ms().saturating_sub(started_ms);
         self.call(peer, END, &took_ms.to_le_bytes()).await?;
         peer.compared_ms.set(started_ms);
-        // All that it has is here: what it has forgotten may be forgotten here, too.
+        // This node now has all of the peer's data, so it can adopt the peer's purge stamp.
         self.purged_up_to.set(self.purged_up_to.get().max(theirs));
         if self.is_loading.replace(false) {
             tracing::info!(
@@ -141,7 +141,7 @@ impl Exchange {
         Some(())
     }
 
-    /// Answers how many keys there were, and how many bytes had to go.
+    /// Returns the slice's key count and the bytes transferred.
     async fn compare_slice(
         &self,
         peer: &Peer,
@@ -160,7 +160,7 @@ impl Exchange {
         let (theirs, _) = sorted(&[list.to_vec()]);
         let (to_fetch, to_send) = differences(&ours, &theirs);
         let (mut to_fetch, mut to_send, mut all) = (&to_fetch[..], &to_send[..], 0);
-        // First what is known here: it may change with what comes.
+        // Send first, because merging the peer's records may change the local ones.
         while let Some((positions, bytes)) = next_positions(&mut to_send) {
             let records = self
                 .query_cores(SyncRequest::Fetch(positions))
@@ -179,7 +179,7 @@ impl Exchange {
         Some((ours.len().max(theirs.len()), all + list.len()))
     }
 
-    /// What there is here in the slice that a member compares, where that is not the same.
+    /// Serves `COMPARE`: lists the local slice if its digest differs from the peer's.
     pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
         let slice = OrderSlice::of_code(request.try_get_u64_le().ok()?)?;
         let since = Stamp(request.try_get_u64_le().ok()?);
@@ -196,7 +196,7 @@ impl Exchange {
         Some(response)
     }
 
-    /// A member has compared everything with this node.
+    /// Serves `END`: records that a peer has completed a comparison with this node.
     pub(super) fn serve_end(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
         let took_ms = u64::from_le_bytes(*took.first_chunk()?);
         if let Some(peer) = peer {
@@ -207,7 +207,7 @@ impl Exchange {
     }
 }
 
-/// Pauses for so long, and as long as so many bytes may take.
+/// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
 async fn throttle(pause_ms: u64, bytes: usize) {
     let ms = pause_ms + (bytes / EVENTUAL_BYTES_PER_MS) as u64;
     if ms > 0 {

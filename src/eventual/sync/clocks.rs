@@ -1,11 +1,11 @@
 //! The cluster's time: the median of the nodes' clocks, advanced by this node's monotonic clock.
 //!
-//! Of two nodes the slower clock counts, on both.
+//! With two nodes, both use the slower clock.
 
-/// How a clock differs from this node's steady one, in ms: Unix time less that.
+/// A node's Unix time minus this node's steady clock, in ms.
 pub type Offset = i64;
 
-/// The one that counts, of all that are known.
+/// The lower median, or 0 without offsets.
 pub fn median(mut offsets: Vec<Offset>) -> Offset {
     offsets.sort_unstable();
     let middle = offsets.len().saturating_sub(1) / 2;

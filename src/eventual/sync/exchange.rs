@@ -20,7 +20,7 @@ use crate::rt::{self, Parker};
 use super::clocks::{Offset, median};
 use super::peer::{Peer, SyncHeader};
 
-/// First byte of a call between nodes that is for this.
+/// The first byte of every sync request between nodes.
 pub const EVENTUAL: u8 = 72;
 
 pub(super) const MERGE: u8 = 1;
@@ -28,23 +28,23 @@ pub(super) const COMPARE: u8 = 2;
 pub(super) const FETCH: u8 = 3;
 pub(super) const END: u8 = 4;
 
-/// Questions for all cores of this node, and where their answers go: one from each.
+/// Requests for all local cores, each with a channel that takes one response per core.
 pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
 
-/// What every core is to know.
+/// The sync state that the Raft core broadcasts to all cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncStatus {
-    /// The shared time less the steady clock's, in ms.
+    /// The cluster's time minus the steady clock, in ms.
     pub offset: Offset,
     pub has_peers: bool,
-    /// The data is not here yet.
+    /// The initial sync is not complete.
     pub is_loading: bool,
-    /// A member has no room for more.
+    /// A peer is out of memory.
     pub is_full: bool,
-    /// This node has forgotten deletes up to here, and some node up to there.
+    /// This node has purged tombstones up to `purged_up_to`, and some node up to `purge_horizon`.
     pub purged_up_to: Stamp,
     pub purge_horizon: Stamp,
-    /// Deletes that were there before are everywhere: the steady clock, in ms.
+    /// Tombstones created before this time (steady clock) may be purged.
     pub purge_before_ms: u64,
 }
 
@@ -53,18 +53,18 @@ pub struct Exchange {
     pub(super) transport: Transport,
     parker: Parker,
     pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
-    /// The membership that these are of.
+    /// The log index of the membership that `peers` reflects.
     membership: Cell<Option<u64>>,
     requests: RefCell<PendingRequests>,
     is_enabled: Cell<bool>,
-    /// Since when, and whether the data is still to come.
+    /// When `is_enabled` last changed, on the steady clock.
     enabled_ms: Cell<u64>,
     pub(super) is_loading: Cell<bool>,
     pub(super) is_comparing: Cell<bool>,
     pub(super) purged_up_to: Cell<Stamp>,
-    /// Deletes that each core remembers, and whether it is full.
+    /// For each core: its tombstone count, and whether it is out of memory.
     cores: RefCell<BTreeMap<usize, (usize, bool)>>,
-    /// Where there are too many of them: what came before this is forgotten, whoever is away.
+    /// Advances while there are too many tombstones. Older ones are purged even if a peer has missed them.
     forced_purge_ms: Cell<u64>,
     skew_logged: Cell<bool>,
 }
@@ -89,7 +89,7 @@ impl Exchange {
         }
     }
 
-    /// There are eventual databases from now on, or none any more.
+    /// Sets whether any database is eventual. A change restarts the initial sync.
     pub fn set_enabled(&self, is_enabled: bool) {
         if self.is_enabled.replace(is_enabled) != is_enabled {
             self.enabled_ms.set(clock::monotonic_ms());
@@ -97,7 +97,7 @@ impl Exchange {
         }
     }
 
-    /// Takes the questions for this node's cores: the main task was woken for them.
+    /// Takes the pending requests for the local cores. Queuing one wakes the main task.
     pub fn take_requests(&self) -> PendingRequests {
         self.requests.take()
     }
@@ -106,7 +106,7 @@ impl Exchange {
         !self.requests.borrow().is_empty()
     }
 
-    /// Asks every core. Nothing comes where the node stops.
+    /// Sends a request to every core. Returns `None` if the node is shutting down.
     pub(super) async fn query_cores(&self, request: SyncRequest) -> Option<Vec<Vec<u8>>> {
         let (sender, receiver) = oneshot::channel();
         self.requests.borrow_mut().push((request, sender));
@@ -114,7 +114,7 @@ impl Exchange {
         receiver.await.ok()
     }
 
-    /// A core has forgotten deletes up to here, remembers so many, and is full or not.
+    /// Records a core's purge stamp, tombstone count and out-of-memory flag.
     pub fn record_core(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
         self.purged_up_to
             .set(self.purged_up_to.get().max(purged_up_to));
@@ -160,7 +160,7 @@ impl Exchange {
         }
     }
 
-    /// Makes the calls to a member, as long as something waits for it.
+    /// Sends a peer's queued records until the queue is empty.
     async fn run(self: Rc<Self>, peer: Rc<Peer>) {
         let mut records = Vec::new();
         while peer.next(&mut records).is_some() {
@@ -185,7 +185,7 @@ impl Exchange {
         }
     }
 
-    /// Calls a member. `None` where it did not answer, or not as it should.
+    /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
         let mut request = vec![EVENTUAL];
         self.header(kind).put(&mut request);
@@ -200,7 +200,7 @@ impl Exchange {
         Some(response)
     }
 
-    /// Answers a call of a member.
+    /// Serves a peer's request.
     pub fn serve(self: Rc<Self>, from: u64, mut call: Bytes) -> LocalBoxFuture<'static, Bytes> {
         Box::pin(async move {
             let head = SyncHeader::read(&mut call);
@@ -221,7 +221,7 @@ impl Exchange {
                 _ => None,
             };
             let mut response = Vec::new();
-            // Another kind than 0: it was not served.
+            // A nonzero kind means that the request was rejected.
             self.header(if served.is_some() { 0 } else { u8::MAX })
                 .put(&mut response);
             response.extend(served.unwrap_or_default());
@@ -229,7 +229,7 @@ impl Exchange {
         })
     }
 
-    /// About ten times a second: what every core is to know.
+    /// Runs about ten times a second: sends heartbeats, starts anti-entropy, and returns the status for the cores.
     pub fn tick(self: &Rc<Self>) -> SyncStatus {
         let now_ms = clock::monotonic_ms();
         if !self.is_enabled.get() {
@@ -259,7 +259,7 @@ impl Exchange {
         }
     }
 
-    /// The median of all clocks. Names those that are off.
+    /// Returns the median of all clocks, and warns about skewed ones.
     fn offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> Offset {
         let local = clock::now_ms() as Offset - now_ms as Offset;
         let clocks = peers.iter().filter_map(|peer| peer.clock.get());
@@ -284,8 +284,8 @@ impl Exchange {
         middle
     }
 
-    /// A node that has begun serves once it has the data of another one ([`Exchange::compare_when_due`]), or nobody
-    /// has any, or nobody can be asked.
+    /// Ends the initial sync if no peer has data, or none is reachable in time. Otherwise the first completed
+    /// comparison ends it ([`Exchange::compare_when_due`]).
     fn check_initial_sync(&self, peers: &[Rc<Peer>], now_ms: u64) {
         if !self.is_loading.get() {
             return;
@@ -299,7 +299,7 @@ impl Exchange {
         }
     }
 
-    /// Deletes that came before are forgotten, by the steady clock.
+    /// The steady-clock time before which tombstones may be purged.
     fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
         if self.is_loading.get() {
             return 0;
@@ -328,7 +328,7 @@ impl Exchange {
             .sum()
     }
 
-    /// What `INFO` says of the members.
+    /// The `INFO` fields for this node's sync and each peer.
     pub fn info_fields(&self) -> Vec<(String, String)> {
         let now_ms = clock::monotonic_ms();
         let peers = self.peer_list();
@@ -363,7 +363,7 @@ impl Exchange {
     }
 }
 
-/// Places as [`SyncRequest::Fetch`] has them.
+/// Appends a key's position in the format of [`SyncRequest::Fetch`].
 pub(super) fn put_position(out: &mut BytesMut, db: u8, position: u64) {
     out.put_u8(db);
     out.put_u64_le(position);

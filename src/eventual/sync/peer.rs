@@ -15,14 +15,14 @@ use crate::limits::{
 
 use super::clocks::Offset;
 
-/// What a node says of itself each time.
+/// The sender's status, at the start of every request and response.
 #[derive(Debug, Clone, Copy)]
 pub struct SyncHeader {
     pub kind: u8,
     pub now_ms: u64,
     pub purged_up_to: Stamp,
     pub is_loading: bool,
-    /// It has no room, and nothing may go.
+    /// The sender is out of memory and can evict nothing.
     pub is_full: bool,
 }
 
@@ -34,7 +34,7 @@ impl SyncHeader {
         out.put_u8(u8::from(self.is_loading) | u8::from(self.is_full) << 1);
     }
 
-    /// Takes one off the front.
+    /// Consumes a header from the front of `bytes`.
     pub fn read(bytes: &mut Bytes) -> Option<SyncHeader> {
         let (kind, now_ms) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
         let purged_up_to = Stamp(bytes.try_get_u64_le().ok()?);
@@ -49,25 +49,25 @@ impl SyncHeader {
     }
 }
 
-/// Times are of the steady clock, in ms; 0: never.
+/// Another member. Times are in ms of the steady clock; 0 means never.
 pub struct Peer {
     pub id: u64,
     pub address: NodeAddress,
     waiting: RefCell<VecDeque<Bytes>>,
     waiting_bytes: Cell<usize>,
-    /// A task sends it what waits.
+    /// A task is sending the queued records.
     pub is_running: Cell<bool>,
-    /// It may lack something that was not sent.
+    /// The peer may have missed records, and needs anti-entropy.
     pub has_gap: Cell<bool>,
     pub sent_ms: Cell<u64>,
     pub last_seen_ms: Cell<u64>,
     pub clock: Cell<Option<Offset>>,
     pub skew_logged: Cell<bool>,
     pub purged_up_to: Cell<Stamp>,
-    /// It does not have the data yet.
+    /// The peer has not completed its initial sync.
     pub is_loading: Cell<bool>,
     pub is_full: Cell<bool>,
-    /// When the last comparison with it began that came to its end.
+    /// The start time of the last completed comparison.
     pub compared_ms: Cell<u64>,
     pub tried_ms: Cell<u64>,
 }
@@ -93,7 +93,7 @@ impl Peer {
         }
     }
 
-    /// Takes note of what it says of itself.
+    /// Records the status in a header from this peer.
     pub fn observe(&self, header: &SyncHeader) {
         let now_ms = clock::monotonic_ms();
         self.last_seen_ms.set(now_ms);
@@ -103,13 +103,13 @@ impl Peer {
         self.is_full.set(header.is_full);
     }
 
-    /// Whether it said something just now.
+    /// Whether the peer was seen within the last four heartbeat intervals.
     pub fn is_reachable(&self, now_ms: u64) -> bool {
         let last_seen_ms = self.last_seen_ms.get();
         last_seen_ms > 0 && now_ms.saturating_sub(last_seen_ms) < 4 * EVENTUAL_HEARTBEAT_MS
     }
 
-    /// What took long on its way looks late: the latest is believed, and only slowly less.
+    /// Network delay makes a clock look slow, so a slightly lower sample is smoothed in. Any other is adopted at once.
     fn update_clock(&self, sample: Offset) {
         let known = self.clock.get().unwrap_or(sample);
         let is_late = (0..EVENTUAL_SKEW_WARN_MS as Offset).contains(&(known - sample));
@@ -119,7 +119,7 @@ impl Peer {
         }));
     }
 
-    /// Has records go with the next call. What there is no room for, it gets when the two compare.
+    /// Queues records. If the queue is full, they are dropped and left to anti-entropy.
     pub fn enqueue(&self, records: Bytes) {
         let bytes = self.waiting_bytes.get() + records.len();
         if bytes > EVENTUAL_WAITING_BYTES_MAX && self.waiting_bytes.get() > 0 {
@@ -129,7 +129,7 @@ impl Peer {
         self.waiting.borrow_mut().push_back(records);
     }
 
-    /// Takes what goes with the next call. `None` where nothing waits.
+    /// Dequeues the records for one request. Returns `None` if the queue is empty.
     pub fn next(&self, out: &mut Vec<u8>) -> Option<()> {
         let mut waiting = self.waiting.borrow_mut();
         let first = waiting.pop_front()?;
@@ -145,7 +145,7 @@ impl Peer {
         Some(())
     }
 
-    /// It does not answer: what waits for it is dropped.
+    /// Drops the queue after a failed request.
     pub fn drop_waiting(&self) {
         self.waiting.take();
         self.waiting_bytes.set(0);

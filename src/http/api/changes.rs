@@ -1,4 +1,4 @@
-//! `GET /v1/changes`: what happens to keys, as server-sent events.
+//! `GET /v1/changes`: the change feed as server-sent events.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use crate::http::session::{HttpSession, may_access};
 
 use super::ApiRequest;
 
-/// What a browser sends that has lost the stream: the last `id` that it saw.
+/// A reconnecting browser sends the last `id` that it received in this header.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// From which log index on there are changes, beside status 410.
+/// The header with the first retained log index, sent with status 410.
 const FIRST: HeaderName = HeaderName::from_static("quorate-first");
 
-/// Tells what comes `from` a log index on, or from now on. Who may `SCAN` may ask; keys that he may not use are left
-/// out, by his rights at that time.
+/// Streams changes from the log index `from`, or from now on. Requires permission for `SCAN`. Keys are filtered by the
+/// user's permissions at the time of sending.
 pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let from = query.read_one("from", "a log index", |text| text.parse::<u64>().ok())?;
@@ -49,7 +49,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
     session.name_as_tool().await;
     session.call(&["SCAN", "0", "COUNT", "1"]).await?;
     let mut changes = request.state.node.changes(from.unwrap_or(0))?;
-    // It comes at once: what is too long ago is an answer of its own.
+    // The first batch arrives at once, so an expired position can be reported with status 410.
     let first = match poll_fn(|context| changes.poll_batch(context)).await {
         Some(Ok(sets)) => sets,
         Some(Err(gap)) => {
@@ -73,7 +73,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
             Some(sets) => Some(Ok(sets)),
             None => ready!(stream.poll(context)),
         };
-        // Somebody who is no user any more, or may not list keys any more, hears no more.
+        // End the stream once the user is deleted or disabled, or loses permission for `SCAN`.
         let shown = batch
             .zip(current_user().filter(may_list))
             .map(|(batch, user)| format_events(batch, &user));
@@ -82,7 +82,7 @@ pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
     Ok(with_type("text/event-stream", chunks))
 }
 
-/// Whether he may `SCAN`.
+/// Whether the user may run `SCAN`.
 fn may_list(user: &Arc<User>) -> bool {
     let scan = by_name(b"scan").map_or(0, |spec| spec.id);
     let mut selectors = user.selectors().iter();
@@ -95,7 +95,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// What comes next; nothing after a while, so that both sides see when the other one is gone.
+    /// Returns the next batch, or an empty one as a keepalive, so that both sides detect a dead connection.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
         if let Poll::Ready(batch) = self.changes.poll_batch(context) {
             return Poll::Ready(batch);
@@ -113,7 +113,7 @@ fn position(position: u64) -> Value {
     }
 }
 
-/// Changes as events, as far as a user may know of them.
+/// Formats the changes that `user` may see as server-sent events.
 fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
     let sets = match batch {
         Ok(sets) => sets,
@@ -132,7 +132,7 @@ fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
         });
         let changes: Vec<Value> = changes.collect();
         text.push_str(&format!("id: {index}\n"));
-        // Else it is no event, but he goes on behind it all the same.
+        // An `id` without data fires no event, but still advances the client's resume position.
         if !changes.is_empty() {
             let data = json!({ "index": position(index), "changes": changes });
             text.push_str(&format!("event: changes\ndata: {data}\n"));

@@ -18,15 +18,15 @@ use super::ApiRequest;
 /// A command and its arguments.
 type Command = Vec<Vec<u8>>;
 
-/// What the body holds.
+/// The parsed request body.
 enum Commands {
     One(Command),
-    /// Answered one by one.
+    /// A pipeline or transaction, with one reply per command.
     Several(Vec<Command>),
 }
 
 impl Commands {
-    /// Whether one of them may wait for others, however long.
+    /// Whether any of the commands may block indefinitely.
     fn may_block(&self) -> bool {
         let commands = match self {
             Commands::One(command) => std::slice::from_ref(command),
@@ -40,10 +40,10 @@ impl Commands {
     }
 }
 
-/// Commands of a pipeline that are carried out together at first.
+/// The size of a pipeline's first batch, and the factor by which batches grow.
 const BATCH_LEN: usize = 8;
 
-/// What is done elsewhere here.
+/// Commands that this endpoint rejects, each with an alternative.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("subscribe", "use GET /v1/subscribe?channel="),
     ("psubscribe", "use GET /v1/subscribe?pattern="),
@@ -66,8 +66,8 @@ pub async fn command(request: ApiRequest<'_>) -> HttpResult {
     let body = receive(request.body, &request.state.budget).await?;
     let commands = parse_body(&body)?;
     drop(body);
-    // How long replies are is known once they are there: so few at a time are awaited, but for those that may take
-    // for ever.
+    // Reply sizes are unknown in advance, so limit concurrency to bound memory. Blocking commands are exempt, because
+    // they could hold a permit forever.
     let _permit = match commands.may_block() {
         true => None,
         false => request.state.permits.acquire().await.ok(),
@@ -96,7 +96,7 @@ pub async fn command(request: ApiRequest<'_>) -> HttpResult {
     Ok(with_type("application/json", text))
 }
 
-/// Carries out commands, each behind the one before, until their replies are as long as a body may be.
+/// Executes commands in order, until their replies reach the body size limit.
 async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String {
     let (mut text, mut batch_len) = (String::new(), BATCH_LEN);
     let mut remaining = commands;
@@ -106,7 +106,7 @@ async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String
         for reply in session.call_all(batch).await {
             text += &format!(",{}", result_json(reply));
         }
-        // What has come tells how long the next replies may be.
+        // Grow the batch while replies are small.
         batch_len = match text.len() - before < HTTP_FRAME_BYTES {
             true => batch_len * BATCH_LEN,
             false => 1,
@@ -120,7 +120,7 @@ async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String
     format!("[{}]", &text[1..])
 }
 
-/// One reply among several.
+/// Converts one reply of a pipeline or transaction.
 fn result_json(reply: Result<Reply, Error>) -> Value {
     match reply {
         Ok(Reply::Error(text)) => HttpError::from_message(text).json(),
@@ -130,7 +130,7 @@ fn result_json(reply: Result<Reply, Error>) -> Value {
 }
 
 /// # Errors
-/// The body is not called JSON: a form of any web page could have sent it.
+/// The content type is not JSON, so a form on any web page could have sent the request.
 fn check_type(headers: &HeaderMap) -> Result<(), HttpError> {
     let kind = headers
         .get(header::CONTENT_TYPE)

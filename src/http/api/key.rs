@@ -1,4 +1,4 @@
-//! `/v1/keys/{key}`: the string at a key, as it is.
+//! `/v1/keys/{key}`: reads and writes a string value as raw bytes.
 
 use futures::future::join;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -15,16 +15,16 @@ use crate::http::state::{BodyBudget, BodyReservation};
 use super::ApiRequest;
 use super::versions::{Conditions, precondition_failed, tag};
 
-/// What stands before a key in a path. The key may have slashes in it.
+/// The path prefix before the key. The key may contain slashes.
 pub const KEY_PATH: &str = "/v1/keys/";
 
-/// Seconds that a key has left.
+/// The header with the key's remaining TTL in seconds.
 const TTL: HeaderName = HeaderName::from_static("quorate-ttl");
 
-/// What a value is taken for where the request does not say.
+/// The default content type of a value.
 const BYTES: &str = "application/octet-stream";
 
-/// Milliseconds of the longest time to live that can be asked for: a billion seconds.
+/// The maximum TTL: a billion seconds.
 const TTL_MS_MAX: f64 = 1e12;
 
 /// `GET`, `HEAD`, `PUT`, `DELETE`
@@ -66,14 +66,14 @@ pub async fn key(request: ApiRequest<'_>) -> HttpResult {
     }
 }
 
-/// `?ttl=`: as words of `SET`.
+/// Converts `?ttl=` to arguments of `SET`.
 fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
     let expected = "seconds above 0, or 'keep' for the time that is left";
     query.read_one("ttl", expected, |text| match text {
         "keep" => Some(vec!["KEEPTTL".to_string()]),
         _ => {
             let seconds: f64 = text.parse().ok()?;
-            // Rounded up, but not for the error of the multiplication: 2.007 * 1000 is above 2007.
+            // Round up, but ignore floating-point error: 2.007 * 1000 is above 2007.
             let nearest = (seconds * 1000.0).round();
             let ms = nearest + f64::from(nearest / 1000.0 < seconds);
             let is_possible = (1.0..=TTL_MS_MAX).contains(&ms);
@@ -89,7 +89,7 @@ fn status(status: StatusCode, headers: HeaderMap) -> HttpResponse {
     response
 }
 
-/// A string with what is known of its key.
+/// A string value with its key's version and TTL.
 struct Value {
     bytes: Vec<u8>,
     version: i64,
@@ -112,7 +112,7 @@ impl Value {
     }
 }
 
-/// The type that the client asks for, where it asks for a single one.
+/// The type in `Accept` if it names exactly one, or else the default.
 fn content_type(request: &HeaderMap) -> HeaderValue {
     let accepted = request.get(header::ACCEPT).filter(|value| {
         let text = value.to_str().unwrap_or_default();
@@ -122,14 +122,14 @@ fn content_type(request: &HeaderMap) -> HeaderValue {
     accepted.cloned().unwrap_or(HeaderValue::from_static(BYTES))
 }
 
-/// Reads a value once there is room for it.
+/// Reserves buffer memory for a value, then reads it.
 async fn read(
     session: &HttpSession<'_>,
     key: &[u8],
     conditions: &Conditions,
     budget: &BodyBudget,
 ) -> Result<(Value, BodyReservation), HttpError> {
-    // For a guess it need not be the newest.
+    // The length is only an estimate, so a stale read is enough.
     let length = session
         .call_without_acl(&[&b"STRLEN"[..], key])
         .at(Consistency::Stale);
@@ -138,7 +138,7 @@ async fn read(
         Step::Internal(vec![b"OBJECT", b"VERSION", key]),
         Step::Internal(vec![b"PTTL", key]),
     ];
-    // Whether he may read it comes before how long it is.
+    // Report a permission error before anything that depends on the length.
     let (length, queued) = join(length, session.queue(&steps)).await;
     queued?;
     let length = length.ok().and_then(|length| length.as_int());
@@ -165,7 +165,7 @@ fn not_found() -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, "no such key")
 }
 
-/// Carries out a `SET` or `DEL` where the key is as expected.
+/// Executes a `SET` or `DEL` if the preconditions hold.
 async fn write(
     session: &HttpSession<'_>,
     key: &[u8],
@@ -181,7 +181,7 @@ async fn write(
         }
         false => None,
     };
-    // Whether he may write comes before what the key is like.
+    // Report a permission error before a failed precondition.
     session
         .queue(&[
             Step::Internal(vec![b"EXISTS", key]),

@@ -1,4 +1,4 @@
-//! `GET /v1/keys`: names of keys, some at a time.
+//! `GET /v1/keys`: lists key names, one page at a time.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::value::CustomType;
 
 use super::ApiRequest;
 
-/// How many places are looked at where the request does not say, as of `SCAN`.
+/// The default `COUNT`, as for `SCAN`.
 const COUNT: usize = 10;
 
 /// The header of the console's requests.
@@ -20,7 +20,7 @@ const CONSOLE: &str = "quorate-console";
 
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
-/// As `SCAN`: a cursor of `"0"` says that there are no more. Only keys that the user may use are named.
+/// Works like `SCAN`: the cursor `"0"` marks the end. Lists only keys that the user may access.
 pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let options = RequestOptions::take(&mut query)?;

@@ -22,7 +22,7 @@ pub use key::{KEY_PATH, key};
 pub use keys::keys;
 pub use subscribe::subscribe;
 
-/// A request that was let in.
+/// A request that has passed the origin checks.
 pub struct ApiRequest<'s> {
     pub state: &'s HttpState,
     pub identity: ClaimedIdentity,
@@ -31,7 +31,7 @@ pub struct ApiRequest<'s> {
     pub body: Incoming,
 }
 
-/// The description of all this.
+/// The OpenAPI description of the endpoints.
 pub const OPENAPI: &str = include_str!("openapi.json");
 
 /// `GET /v1/openapi.json`
@@ -43,7 +43,7 @@ pub async fn openapi(request: ApiRequest<'_>) -> HttpResult {
     Ok(with_type("application/json", OPENAPI))
 }
 
-/// `GET /metrics`: for whoever may ask for `INFO`.
+/// `GET /metrics`. Requires permission for `INFO`.
 pub async fn metrics(request: ApiRequest<'_>) -> HttpResult {
     request.query.finish()?;
     let session =

@@ -1,4 +1,4 @@
-//! `GET /v1/subscribe`: messages as they are published, as server-sent events.
+//! `GET /v1/subscribe`: pub/sub messages as server-sent events.
 
 use std::future::poll_fn;
 use std::io;
@@ -24,10 +24,10 @@ use crate::resp::reply_bytes;
 
 use super::ApiRequest;
 
-/// Read at a time.
+/// The size of one socket read.
 const READ_BYTES: usize = 16 * 1024;
 
-/// Listens to each `channel` and each `pattern`. The first answer comes when it does.
+/// Subscribes to each `channel` and `pattern`. The response starts once all subscriptions are active.
 pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     let mut query = request.query;
     let (channels, patterns) = (query.all("channel"), query.all("pattern"));
@@ -72,7 +72,7 @@ pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
     Ok(with_type("text/event-stream", chunks))
 }
 
-/// A connection that listens.
+/// A subscribed RESP connection to the node.
 struct Subscriber {
     socket: UnixStream,
     received: Vec<u8>,
@@ -98,8 +98,8 @@ impl Subscriber {
         }
     }
 
-    /// Messages as events. Where there is none for long, a line that says nothing: so both sides see when the
-    /// other one is gone.
+    /// Returns the next message as an event. When idle, sends a keepalive comment, so that both sides detect a dead
+    /// connection.
     fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         match self.poll_message(context) {
             Poll::Ready(message) => Poll::Ready(message.map(|message| event(message).into())),
@@ -111,7 +111,7 @@ impl Subscriber {
     }
 }
 
-/// What was published, with where.
+/// Formats a pub/sub message and its channel as a server-sent event.
 fn event(message: Reply) -> String {
     let Reply::Array(parts) = message else {
         return ":\n\n".into();

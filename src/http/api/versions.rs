@@ -5,19 +5,19 @@ use hyper::header::{self, HeaderMap, HeaderName};
 
 use crate::http::response::HttpError;
 
-/// What a request says of the version that it expects.
+/// The preconditions of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
-    /// One of these, or any (`*`).
+    /// The key must have one of these versions; `*` requires only that it exists.
     if_match: Option<Versions>,
-    /// None of these, or none at all.
+    /// The key must have none of these versions; `*` requires that it is absent.
     if_none_match: Option<Versions>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Versions {
     Any,
-    /// What is no version of ours is the version of no key.
+    /// `None` stands for a tag that is not a version number, and matches no key.
     List(Vec<Option<i64>>),
 }
 
@@ -35,7 +35,7 @@ impl Versions {
                 return Ok(Some(Versions::Any));
             }
             for one in value.split(',').map(str::trim) {
-                // A proxy that changed how the body is packed has made it weak.
+                // A proxy that changes the content encoding makes the tag weak.
                 let tag = one.strip_prefix("W/").unwrap_or(one);
                 let is_number = !tag.is_empty() && tag.bytes().all(|byte| byte.is_ascii_digit());
                 let quoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
@@ -57,7 +57,7 @@ impl Versions {
 
 impl Conditions {
     /// # Errors
-    /// A header that cannot be read.
+    /// A header is malformed.
     pub fn read(headers: &HeaderMap) -> Result<Conditions, HttpError> {
         Ok(Conditions {
             if_match: Versions::read(headers, header::IF_MATCH)?,
@@ -69,10 +69,10 @@ impl Conditions {
         *self != Conditions::default()
     }
 
-    /// Whether a key of this version is what is expected; `None`: there is no such key.
+    /// Checks both preconditions against the key's version, which is `None` if the key is absent.
     ///
     /// # Errors
-    /// It is not.
+    /// Status 412 if a precondition fails.
     pub fn check(&self, version: Option<i64>) -> Result<(), HttpError> {
         let is_expected = self
             .if_match
@@ -84,14 +84,14 @@ impl Conditions {
         }
     }
 
-    /// Whether the client has this version already, or said that there should be none.
+    /// Whether `If-None-Match` matches this version.
     pub fn fails_if_none_match(&self, version: Option<i64>) -> bool {
         self.if_none_match
             .as_ref()
             .is_some_and(|one| one.contains(version))
     }
 
-    /// The same without what the client has already: for reads, where that is no error.
+    /// Checks only `If-Match`. For reads, where a matching `If-None-Match` is not an error.
     pub fn check_if_match(&self, version: Option<i64>) -> Result<(), HttpError> {
         let is_expected = self
             .if_match
@@ -101,13 +101,13 @@ impl Conditions {
     }
 }
 
-/// The key is not what the client takes it for.
+/// The error with status 412.
 pub fn precondition_failed() -> HttpError {
     let text = "precondition failed: the key's version does not satisfy If-Match or If-None-Match; nothing was done";
     HttpError::new(StatusCode::PRECONDITION_FAILED, text)
 }
 
-/// A version as `ETag` shows it.
+/// Formats a version as an `ETag`.
 pub fn tag(version: i64) -> String {
     format!("\"{version}\"")
 }

@@ -1,5 +1,4 @@
-//! The console: one page that needs nothing from elsewhere. All that it shows and does goes by `/v1`, as the user
-//! who opened it.
+//! The web console: one self-contained page. It uses only the `/v1` API, as the user who opened it.
 
 use std::sync::LazyLock;
 
@@ -33,7 +32,7 @@ pub async fn console(request: ApiRequest<'_>) -> HttpResult {
     let session =
         HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
     session.check_authenticated().await?;
-    // Only what came with this page runs in it, whatever a value that it shows may hold.
+    // The nonce lets only the page's own scripts run, whatever a displayed value contains.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let page = PAGE.replace("nonce=\"NONCE\"", &format!("nonce=\"{nonce}\""));
     let mut response = with_type("text/html; charset=utf-8", page.into_bytes());

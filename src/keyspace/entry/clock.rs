@@ -1,33 +1,32 @@
-//! When a key was last touched, or how often, in 24 bits (`keyspace/access`).
+//! The 24-bit LRU or LFU clock of a key (see `keyspace/access.rs`).
 
 const SECONDS_BITS: u32 = 24;
 const MINUTES_BITS: u32 = 16;
 
-/// A key's clock of accesses, 24 bits. What it says after the policy was changed for one of the other kind
-/// is of no use until the key is touched.
+/// A key's 24-bit access clock. After a switch between LRU and LFU, it is meaningless until the next access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clock(u32);
 
 impl Clock {
-    /// A key last touched so long before `now_ms`, as `RESTORE` with `IDLETIME` has it.
+    /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
     pub fn idle_since(now_ms: u64, idle_s: u64) -> Clock {
         let seconds = (now_ms / 1000).wrapping_sub(idle_s);
         Clock(seconds as u32 & ((1 << SECONDS_BITS) - 1))
     }
 
-    /// A key whose counter stands there, as `RESTORE` with `FREQ` has it.
+    /// An LFU clock with this counter, as for `RESTORE` with `FREQ`.
     pub fn of_frequency(now_ms: u64, counter: u8) -> Clock {
         let minutes = (now_ms / 60_000) as u32 & ((1 << MINUTES_BITS) - 1);
         Clock(minutes << 8 | u32::from(counter))
     }
 
-    /// Seconds since the last access, of a clock of `AccessTracking::Recency` (`OBJECT IDLETIME`).
+    /// The seconds since the last access, for an LRU clock (`OBJECT IDLETIME`).
     pub fn idle_s(self, now_ms: u64) -> u64 {
         let elapsed = Clock::idle_since(now_ms, 0).0.wrapping_sub(self.0);
         u64::from(elapsed & ((1 << SECONDS_BITS) - 1))
     }
 
-    /// The counter as it is by now, of a clock of `AccessTracking::Frequency` (`OBJECT FREQ`).
+    /// The decayed counter, for an LFU clock (`OBJECT FREQ`).
     pub fn frequency(self, now_ms: u64, decay_minutes: u32) -> u8 {
         let elapsed = ((now_ms / 60_000) as u32).wrapping_sub(self.0 >> 8);
         let elapsed = elapsed & ((1 << MINUTES_BITS) - 1);

@@ -2,13 +2,13 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 8 | from the lowest bit on: 6 of the key's length, 7 of the value's length or what it is, 3 for fields that are there, 48 of the version |
-//! | 0, 8 | where a length finds no room in the first word: both, of 4 bytes each |
-//! | 0, 2 | the version's other 16 bits, where they are not 0 |
+//! | 8 | header, from the lowest bit: key length (6), value length or kind (7), optional-field flags (3), version (48) |
+//! | 0, 8 | key and value length, 4 bytes each, if either does not fit in the header |
+//! | 0, 2 | the version's upper 16 bits, in wide entries |
 //! | 0, 5, 8 | expiry: none, ms since [`EXPIRY_EPOCH_MS`], or Unix ms |
-//! | 0, 3 | clock of accesses ([`Clock`]) |
+//! | 0, 3 | access clock ([`Clock`]) |
 //! | .. | key |
-//! | .. | value: the bytes of a string, a number in as few bytes as hold it, or 8 bytes that lead to a structure |
+//! | .. | value: a string's bytes, a minimal-length integer, or an 8-byte pointer |
 //!
 //! Numbers are little-endian, and nothing is aligned. A string of 32 bytes with a key of 16 takes 56.
 
@@ -31,10 +31,10 @@ use shape::{
     fields_for, fold, is_wide_version,
 };
 
-/// What an entry bears besides key and value.
+/// An entry's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EntryMeta {
-    /// Place in the log of the last change.
+    /// The log position of the last change.
     pub version: u64,
     /// Unix ms; 0 = never.
     pub expires_at_ms: u64,
@@ -42,7 +42,7 @@ pub struct EntryMeta {
 }
 
 impl EntryMeta {
-    /// Of a key that does not expire.
+    /// Metadata without an expiry or a clock.
     pub fn of_version(version: u64) -> EntryMeta {
         EntryMeta {
             version,
@@ -84,8 +84,7 @@ impl Entry {
             key_bytes: key.len(),
             value_bytes: value.len(),
         };
-        // SAFETY: the layout has a size, and room for all that the shape says; neither key nor value
-        // can lie in new memory.
+        // SAFETY: the layout is non-zero and covers the shape. Neither key nor value can overlap a new allocation.
         unsafe {
             let Some(at) = NonNull::new(alloc(shape.layout())) else {
                 handle_alloc_error(shape.layout())
@@ -98,13 +97,13 @@ impl Entry {
         }
     }
 
-    /// Writes all that stands before the key.
+    /// Writes everything that precedes the key.
     ///
     /// # Safety
-    /// The memory has the shape's size, and the shape the fields that the marks need.
+    /// The allocation must have the shape's size, and the shape must have the fields that `meta` needs.
     #[inline]
     unsafe fn put_header(&self, shape: Shape, meta: EntryMeta) {
-        // SAFETY: within the size.
+        // SAFETY: all writes are within the shape's size.
         unsafe {
             let word = u64::from(shape.first_bytes()) | fold(meta.version) << VERSION_SHIFT;
             self.put(0, &word.to_le_bytes());
@@ -125,13 +124,13 @@ impl Entry {
         }
     }
 
-    /// Writes what is read as the shape.
+    /// Writes the header bits and lengths that encode `shape`.
     ///
     /// # Safety
-    /// The memory has the shape's size.
+    /// The allocation must have the shape's size.
     #[inline]
     unsafe fn put_shape(&self, shape: Shape) {
-        // SAFETY: within the size.
+        // SAFETY: all writes are within the shape's size.
         unsafe {
             self.put(0, &shape.first_bytes().to_le_bytes());
             if shape.is_long() {
@@ -143,10 +142,10 @@ impl Entry {
     }
 
     /// # Safety
-    /// The entry has this shape, with an expiry that is wide where this one needs it.
+    /// The entry must have this shape, with an expiry field wide enough for `expires_at_ms`.
     #[inline]
     unsafe fn put_expiry(&self, shape: Shape, expires_at_ms: u64) {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             if shape.has(WIDE) {
                 self.put(shape.expiry_at(), &expires_at_ms.to_le_bytes());
@@ -158,20 +157,20 @@ impl Entry {
     }
 
     /// # Safety
-    /// The bytes end within the memory, and do not lie in it.
+    /// The destination range must be within the allocation, and `bytes` must not overlap the allocation.
     #[inline]
     unsafe fn put(&self, at: usize, bytes: &[u8]) {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(at), bytes.len()) }
     }
 
-    /// The entry for looking at.
+    /// Borrows the entry for reading.
     #[inline]
     pub fn view(&self) -> EntryRef<'_> {
         EntryRef::new(self.0)
     }
 
-    /// Sets the version. As all that changes an entry, it answers how many bytes more the entry takes.
+    /// Sets the version. Like the other setters, returns the change in the entry's size, in bytes.
     #[inline]
     pub fn set_version(&mut self, version: u64) -> isize {
         let shape = self.view().shape();
@@ -191,13 +190,13 @@ impl Entry {
         0
     }
 
-    /// Moves the expiry; 0 takes it away.
+    /// Sets the expiry; 0 removes it.
     pub fn set_expiry(&mut self, expires_at_ms: u64) -> isize {
         let (shape, meta) = (self.view().shape(), self.view().meta());
         let fields = fields_for(expires_at_ms, meta.version);
         let fits = shape.has(EXPIRY) && fields & EXPIRY != 0 && fields & !shape.fields == 0;
         if fits {
-            // SAFETY: it is the entry's own shape, which has what the expiry needs.
+            // SAFETY: this is the entry's shape, and its expiry field is wide enough.
             unsafe { self.put_expiry(shape, expires_at_ms) };
             return 0;
         }
@@ -207,12 +206,12 @@ impl Entry {
         })
     }
 
-    /// Sets the clock of accesses.
+    /// Sets the access clock.
     #[inline]
     pub fn set_clock(&mut self, clock: Clock) -> isize {
         let shape = self.view().shape();
         if shape.has(CLOCK) {
-            // SAFETY: the shape says that there is one.
+            // SAFETY: the shape has a clock field.
             unsafe { self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes()) };
             return 0;
         }
@@ -223,11 +222,11 @@ impl Entry {
         })
     }
 
-    /// Moves to memory with room for other marks.
+    /// Reallocates the entry with the fields that `meta` needs.
     #[cold]
     fn reallocate(&mut self, meta: EntryMeta) -> isize {
         let old = self.view();
-        // The value goes over with what it leads to.
+        // Ownership of an out-of-line value moves with its pointer.
         let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), meta);
         let grown = growth(old.shape().size(), next.view().shape().size());
         std::mem::replace(self, next).free();
@@ -241,7 +240,7 @@ impl Entry {
         growth(before, self.view().bytes())
     }
 
-    /// Sets the value to a string, and takes the expiry away.
+    /// Sets the value to a string and removes the expiry.
     #[inline]
     pub fn set_string(&mut self, bytes: &[u8]) -> isize {
         let shape = self.view().shape();
@@ -249,7 +248,7 @@ impl Entry {
         let same_layout =
             shape.kind == BYTES && shape.value_bytes == bytes.len() && !shape.has(EXPIRY);
         if same_layout && matches!(string, StringRef::Bytes(_)) {
-            // SAFETY: there is a value of this length; the bytes are a request's.
+            // SAFETY: the inline value has this length, and `bytes` cannot alias the mutably borrowed entry.
             unsafe { self.put(shape.value_at(), bytes) };
             return 0;
         }
@@ -288,8 +287,8 @@ impl Entry {
         drop(old);
     }
 
-    /// The string for changing in place, which from then on lies apart. A value of another type makes way
-    /// for an empty string.
+    /// Returns the string for in-place changes, moving it out of line. A value of another type is replaced with an
+    /// empty string.
     pub fn text_mut(&mut self) -> &mut Text {
         if self.view().shape().kind != HEAP_STRING {
             let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
@@ -301,7 +300,7 @@ impl Entry {
         unsafe { &mut *self.view().heap_ptr::<Text>() }
     }
 
-    /// The structure for changing; `None` where the value is another.
+    /// Borrows the value mutably as a `K`. `None` if it has another type.
     #[inline]
     pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
         let is_match = self.view().shape().kind == LIST + K::TYPE as u8;
@@ -309,13 +308,13 @@ impl Entry {
         is_match.then(|| unsafe { &mut *self.view().structure::<K>() })
     }
 
-    /// Shows the key, and the value as one that stands alone.
+    /// Calls `visit` with the key and a temporary [`Value`].
     pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
         let entry = self.view();
         let value = match entry.shape().kind {
             BYTES | NUMBER => return visit(entry.key(), &entry.value().to_value()),
-            // SAFETY: the value stays the entry's, since this one is not dropped. Nobody else sees it
-            // meanwhile: the entry is borrowed for changing.
+            // SAFETY: the copy is never dropped, so the entry keeps ownership. The mutable borrow excludes other
+            // access.
             HEAP_STRING => unsafe { Value::String(ptr::read(entry.heap_ptr())) },
             // SAFETY: the same.
             _ => unsafe { self.read_structure() },
@@ -331,11 +330,11 @@ impl Entry {
         (value, expires_at_ms)
     }
 
-    /// Takes the value out where it lies apart. The entry is left with bytes of no meaning.
+    /// Takes an out-of-line value, leaving its stale pointer as inline bytes.
     #[inline]
     fn take_heap_value(&mut self) -> Option<Value> {
         let mut shape = self.view().shape();
-        // SAFETY: the kind says what there is, and the entry does not lead to it any more.
+        // SAFETY: the kind identifies the type, and is reset below so that the entry no longer owns the value.
         let value = unsafe {
             match shape.kind {
                 BYTES | NUMBER => return None,
@@ -344,18 +343,18 @@ impl Entry {
             }
         };
         shape.kind = BYTES;
-        // SAFETY: it is the entry's own shape but for the kind, which takes no room.
+        // SAFETY: only the kind differs from the entry's shape, so the size is unchanged.
         unsafe { self.put_shape(shape) };
         Some(value)
     }
 
-    /// The structure, a second time.
+    /// Makes a bitwise copy of the structure.
     ///
     /// # Safety
-    /// There is one, and one of the two is not dropped.
+    /// The value must be a structure, and only one of the two copies may be dropped.
     unsafe fn read_structure(&self) -> Value {
         let entry = self.view();
-        // SAFETY: the kind says what there is; a stream was a box, and so was an application's.
+        // SAFETY: the kind identifies the type. Streams and custom values come from `Box::into_raw`.
         unsafe {
             match entry.shape().kind {
                 LIST => Value::List(ptr::read(entry.structure())),
@@ -368,7 +367,7 @@ impl Entry {
         }
     }
 
-    /// Moves to another place in memory, and has what it leads to do the same, where that `is_sparse`.
+    /// Reallocates the entry and its out-of-line value, each if its address `is_sparse`.
     pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
         let before = self.view().bytes();
         let shape = self.view().shape();
@@ -384,11 +383,11 @@ impl Entry {
             SET => self.defrag_structure::<Set>(&is_sparse),
             HASH => self.defrag_structure::<Hash>(&is_sparse),
             SORTED_SET => self.defrag_structure::<SortedSet>(&is_sparse),
-            // A stream's blocks are large, and an application's value is its own.
+            // Stream blocks are large, and custom values manage their own memory.
             _ => {}
         }
         if is_sparse(self.0.as_ptr()) {
-            // What it leads to goes over.
+            // Ownership of an out-of-line value moves with its pointer.
             let next = Entry::build(
                 self.view().key(),
                 shape.kind,
@@ -406,26 +405,26 @@ impl Entry {
         }
     }
 
-    /// Frees the memory without what it leads to.
+    /// Frees the allocation without dropping an out-of-line value.
     #[inline]
     fn free(self) {
         let entry = ManuallyDrop::new(self);
-        // SAFETY: the entry's own memory, which nobody uses from here on.
+        // SAFETY: the entry owns the allocation, which is not used again.
         unsafe { dealloc(entry.0.as_ptr(), entry.view().shape().layout()) }
     }
 
-    /// The entry as a number below 2^48, to be kept and given to [`Entry::from_address`].
+    /// Converts the entry into an address below 2^48, for [`Entry::from_address`].
     #[inline]
     pub fn into_address(self) -> u64 {
         ManuallyDrop::new(self).view().address()
     }
 
     /// # Safety
-    /// The address is that of an entry that was given away, and no other entry has it.
+    /// The address must come from [`Entry::into_address`], and no other `Entry` may own it.
     #[inline]
     pub unsafe fn from_address(address: u64) -> Entry {
         let at = ptr::with_exposed_provenance_mut(address as usize);
-        // SAFETY: no entry lies at 0.
+        // SAFETY: an entry's address is never null.
         Entry(unsafe { NonNull::new_unchecked(at) })
     }
 }
@@ -434,12 +433,12 @@ impl Drop for Entry {
     #[inline]
     fn drop(&mut self) {
         drop(self.take_heap_value());
-        // SAFETY: the entry's own memory, which nobody uses from here on.
+        // SAFETY: the entry owns the allocation, which is not used again.
         unsafe { dealloc(self.0.as_ptr(), self.view().shape().layout()) }
     }
 }
 
-/// How many bytes more there are.
+/// The signed difference between two sizes.
 #[inline]
 pub fn growth(before: usize, after: usize) -> isize {
     after.wrapping_sub(before) as isize

@@ -1,4 +1,4 @@
-//! What an entry's first word says, and values as they lie in one.
+//! Layout of an entry's header word and inline values.
 
 use std::alloc::Layout;
 use std::mem::MaybeUninit;
@@ -8,19 +8,19 @@ use crate::rt::memory::good_size;
 use crate::value::{StringRef, Structure, Text, Type, Value};
 use crate::version::Version;
 
-/// Longest string that lies in its entry. A longer one would be copied where the expiry comes or goes.
+/// The longest inline string. Adding or removing an expiry copies the entry, so longer ones are stored out of line.
 pub const INLINE_BYTES_MAX: usize = 1024;
 
-/// 2020-01-01: from here on 5 bytes reach until 2054.
+/// The epoch of 5-byte expiries: 2020-01-01, which gives a range until 2054.
 pub const EXPIRY_EPOCH_MS: u64 = 1_577_836_800_000;
 
-/// Bytes of the first word.
+/// The size of the header word.
 pub const WORD_BYTES: usize = 8;
 
-// What the value is. A structure's number is its `Type`'s behind the others.
+// Value kinds. A structure's kind is `LIST` plus its `Type`.
 pub const BYTES: u8 = 0;
 pub const NUMBER: u8 = 1;
-/// A [`Text`] of its own: long, or changed in place.
+/// A boxed [`Text`], for strings that are long or were changed in place.
 pub const HEAP_STRING: u8 = 2;
 pub const LIST: u8 = 3;
 pub const SET: u8 = LIST + Type::Set as u8;
@@ -35,10 +35,10 @@ pub const CLOCK: u8 = 2;
 /// Version and expiry in full.
 pub const WIDE: u8 = 4;
 
-/// Bytes of each choice of fields.
+/// The total size of each combination of optional fields.
 const FIELD_BYTES: [u8; 8] = [0, 5, 3, 8, 2, 10, 5, 13];
 
-/// Bytes of a clock, which stands right before the key.
+/// The size of the clock, which directly precedes the key.
 pub const CLOCK_BYTES: usize = 3;
 
 const KEY_BITS: u32 = 6;
@@ -46,20 +46,20 @@ const VALUE_BITS: u32 = 7;
 const FIELDS_SHIFT: u32 = KEY_BITS + VALUE_BITS;
 pub const VERSION_SHIFT: u32 = 16;
 
-/// Key length above which both lengths stand behind the first word.
+/// The longest key whose length fits in the header word. For longer keys, both lengths follow the word.
 const KEY_SHORT_MAX: usize = (1 << KEY_BITS) - 1;
 
-// What the first word says of the value: a string's length, or one of these.
+// The header's value code is an inline string's length, or is based on one of these.
 const NUMBER_CODE: usize = 112;
 const HEAP_CODE: usize = NUMBER_CODE + 8;
 const LONG_CODE: usize = (1 << VALUE_BITS) - 1;
 
 const _: () = assert!(HEAP_CODE + ((CUSTOM - HEAP_STRING) as usize) < LONG_CODE);
 
-/// In a long entry's second length: where the kind stands.
+/// The position of the kind in a long entry's value length.
 const LONG_KIND_SHIFT: u32 = 28;
 
-/// What follows from an entry's first word, and from its lengths where they are long.
+/// An entry's decoded header.
 #[derive(Clone, Copy)]
 pub struct Shape {
     pub kind: u8,
@@ -70,7 +70,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// What an entry's first word says; `lengths` where it does not say all.
+    /// Decodes a header word. Calls `lengths` only for a long entry.
     #[inline]
     pub fn of(word: u64, lengths: impl FnOnce() -> [u32; 2]) -> Shape {
         let fields = (word >> FIELDS_SHIFT) as u8 & 7;
@@ -98,7 +98,7 @@ impl Shape {
         }
     }
 
-    /// Where the key begins and how long it is, where the first word says so.
+    /// The key's offset and length, unless the entry is long.
     #[inline]
     pub fn short_key(word: u64) -> Option<(usize, usize)> {
         let fields = (word >> FIELDS_SHIFT) as usize & 7;
@@ -107,7 +107,7 @@ impl Shape {
         (!is_long).then_some((at, word as usize & KEY_SHORT_MAX))
     }
 
-    /// Whether the first word tells of an expiry.
+    /// Whether the header word has the expiry flag.
     #[inline]
     pub fn expires(word: u64) -> bool {
         word >> FIELDS_SHIFT & u64::from(EXPIRY) != 0
@@ -130,7 +130,7 @@ impl Shape {
         (key | code << KEY_BITS | usize::from(self.fields) << FIELDS_SHIFT) as u16
     }
 
-    /// Both lengths as they stand behind the first word of a long entry.
+    /// The two lengths that follow a long entry's header word.
     #[inline]
     pub fn long_lengths(self) -> [u32; 2] {
         let kind = u32::from(self.kind) << LONG_KIND_SHIFT;
@@ -142,7 +142,7 @@ impl Shape {
         self.fields & field != 0
     }
 
-    /// Where the upper part of a wide version stands.
+    /// The offset of the optional fields, which start with a wide version's upper bits.
     #[inline]
     pub fn fields_at(self) -> usize {
         WORD_BYTES + if self.is_long() { 8 } else { 0 }
@@ -163,7 +163,7 @@ impl Shape {
         self.key_at() + self.key_bytes
     }
 
-    /// What is asked of the allocator: a whole class, so that a value may change within it.
+    /// The allocation size, rounded up to a size class so that the value can change in place.
     #[inline]
     pub fn size(self) -> usize {
         good_size(self.value_at() + self.value_bytes)
@@ -190,13 +190,13 @@ pub fn unfold(folded: u64) -> u64 {
     Version::new(index, (folded >> 48 & 0xFFF) << 12 | folded & 0xFFF).0
 }
 
-/// Whether a version needs more than the first word has room for.
+/// Whether a version does not fit in the header word.
 #[inline]
 pub fn is_wide_version(version: u64) -> bool {
     fold(version) >> 48 != 0
 }
 
-/// The fields that an entry with this expiry and version needs, but for a clock.
+/// The optional fields that this expiry and version need, excluding the clock.
 #[inline]
 pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
     let is_near = expires_at_ms >= EXPIRY_EPOCH_MS && expires_at_ms - EXPIRY_EPOCH_MS < 1 << 40;
@@ -205,10 +205,10 @@ pub fn fields_for(expires_at_ms: u64, version: u64) -> u8 {
     expiry | if is_wide { WIDE } else { 0 }
 }
 
-/// A value as it lies in an entry. Where it is apart, whoever keeps the bytes owns it.
+/// A value's encoding in an entry. If it is a pointer, the entry that stores the bytes takes ownership.
 pub struct Body<'b> {
     pub kind: u8,
-    /// A number, the address of what lies apart, or a collection, which is a pointer.
+    /// An integer, the address of a boxed value, or a pointer-sized collection.
     word: MaybeUninit<[u8; 8]>,
     word_bytes: usize,
     string: &'b [u8],
@@ -231,8 +231,8 @@ impl<'b> Body<'b> {
     fn of_collection<K: Structure>(kind: u8, collection: K) -> Self {
         const { assert!(is_inline::<K>()) };
         let mut body = Body::of_word(kind, 0, WORD_BYTES);
-        // SAFETY: the word has its size, and it asks for no alignment. Kept as it is, since a number would
-        // not do for a pointer.
+        // SAFETY: `K` has the word's size and an alignment of 1. It is written as is, since an integer would lose the
+        // pointer's provenance.
         unsafe { body.word.as_mut_ptr().cast::<K>().write(collection) };
         body
     }
@@ -252,7 +252,7 @@ impl<'b> Body<'b> {
         }
     }
 
-    /// Hands over a value as a body.
+    /// Encodes `value` and passes it to `store`.
     pub fn with<R>(value: Value, store: impl FnOnce(&Body<'_>) -> R) -> R {
         let body = match value {
             Value::String(text) if needs_box(&text) => Body::boxed(HEAP_STRING, Box::new(text)),
@@ -271,18 +271,18 @@ impl<'b> Body<'b> {
     pub fn bytes(&self) -> &[u8] {
         match self.kind {
             BYTES => self.string,
-            // SAFETY: the word was written whole, and has at most 8 bytes that count.
+            // SAFETY: the word is fully initialized, and `word_bytes` is at most 8.
             _ => unsafe { slice::from_raw_parts(self.word.as_ptr().cast(), self.word_bytes) },
         }
     }
 }
 
-/// Whether a structure is no more than a pointer, which lies in its entry. Others lie apart.
+/// Whether a structure is a single pointer, stored inline. Others are boxed.
 pub const fn is_inline<K: Structure>() -> bool {
     size_of::<K>() == WORD_BYTES && align_of::<K>() == 1
 }
 
-/// Whether a text keeps its form behind an entry.
+/// Whether a string is stored as a boxed [`Text`].
 fn needs_box(text: &Text) -> bool {
     match text.view() {
         StringRef::Int(_) => false,

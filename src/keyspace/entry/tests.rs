@@ -1,4 +1,4 @@
-//! Entries against a plain model, whatever becomes of them.
+//! Tests of entries against a simple model under random changes.
 
 use crate::rt::memory::good_size;
 use crate::rt::test_rng::TestRng;
@@ -8,7 +8,7 @@ use super::shape::unfold;
 use super::*;
 
 impl TestRng {
-    /// Bytes of a length around every limit between forms.
+    /// Random bytes, with a length near one of the layout's limits.
     fn bytes(&mut self) -> Vec<u8> {
         let around = [
             0,
@@ -48,7 +48,7 @@ impl TestRng {
         times[self.below(7) as usize]
     }
 
-    /// Narrow ones, and wide ones in either part.
+    /// A version that is narrow, or wide in its index or its write number.
     fn version(&mut self) -> u64 {
         let index = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
         let write = [0, 4095, 4096, 0xFF_FFFF][self.below(4) as usize];
@@ -89,7 +89,7 @@ fn image(value: &Value) -> Vec<u8> {
     out
 }
 
-/// What an entry should be.
+/// An entry's expected content.
 struct Model {
     key: Vec<u8>,
     value: Value,
@@ -113,7 +113,7 @@ impl Model {
     }
 }
 
-/// Does one thing to both. Answers by how much the entry says that it grew, where it says so.
+/// Applies one random change to model and entry. Returns the size change, if the entry reports one.
 fn change(dice: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
     match dice.below(8) {
         0 => {
@@ -180,11 +180,11 @@ fn an_entry_matches_its_model_under_random_changes() {
             }
             model.check(&mut entry);
         }
-        // Some go as they are, some by another thread, some hand over their value.
+        // Drop the entry here, drop it on another thread, or extract its value.
         match seed % 3 {
             0 => drop(entry),
             1 => {
-                // SAFETY: the address was given away here.
+                // SAFETY: the address comes directly from `into_address`.
                 let entry = unsafe { Entry::from_address(entry.into_address()) };
                 std::thread::spawn(move || drop(entry)).join().unwrap();
             }
@@ -208,7 +208,7 @@ fn versions_fold_and_unfold() {
     assert!(!is_wide_version(last) && is_wide_version(last + 1));
 }
 
-/// The string by which memory per key is judged, and what else fits its class.
+/// Uses the key and value sizes by which memory per key is measured.
 #[test]
 fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
     let meta = EntryMeta::of_version(1 << 50);

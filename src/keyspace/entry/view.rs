@@ -1,4 +1,4 @@
-//! Entries for looking at.
+//! Read-only access to entries.
 
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
@@ -19,7 +19,7 @@ use super::{Entry, EntryMeta};
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Whether two keys are the same: most are short, and a call to compare them would take longer.
+/// Compares keys inline: most are so short that calling `memcmp` would be slower.
 #[inline]
 fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
@@ -35,33 +35,33 @@ fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// An entry that is borrowed.
+/// A borrowed entry.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'e>(NonNull<u8>, PhantomData<&'e Entry>);
 
 impl<'e> EntryRef<'e> {
-    /// For the entry at `at`, which has to be one for all of `'e`.
+    /// `at` must point to an entry that is valid for `'e`.
     #[inline]
     pub(super) fn new(at: NonNull<u8>) -> Self {
         EntryRef(at, PhantomData)
     }
 
     /// # Safety
-    /// An entry was given away as this address, and is neither taken back nor changed during `'e`.
+    /// The address must come from [`Entry::into_address`], and the entry must not be freed or changed during `'e`.
     #[inline]
     pub unsafe fn from_address(address: u64) -> Self {
         let at = ptr::with_exposed_provenance_mut(address as usize);
-        // SAFETY: no entry lies at 0.
+        // SAFETY: an entry's address is never null.
         EntryRef::new(unsafe { NonNull::new_unchecked(at) })
     }
 
-    /// What [`Entry::from_address`] takes.
+    /// The entry's address, in the form that [`Entry::from_address`] takes.
     #[inline]
     pub fn address(self) -> u64 {
         self.0.expose_provenance().get() as u64
     }
 
-    /// Asks for the entry's memory, where a short one lies whole.
+    /// Prefetches the first 64 bytes, which cover a short entry.
     #[inline]
     pub fn prefetch(self) {
         prefetch(self.0.as_ptr());
@@ -69,46 +69,46 @@ impl<'e> EntryRef<'e> {
     }
 
     /// # Safety
-    /// The entry has so many bytes there.
+    /// The range must be within the entry.
     #[inline]
     unsafe fn get<const N: usize>(self, at: usize) -> [u8; N] {
-        // SAFETY: the caller's; bytes need no alignment.
+        // SAFETY: guaranteed by the caller; bytes need no alignment.
         unsafe { self.0.add(at).cast::<[u8; N]>().read() }
     }
 
     /// # Safety
-    /// The entry has so many bytes there, and they stay as they are during `'e`.
+    /// The range must be within the entry and stay unchanged during `'e`.
     #[inline]
     unsafe fn slice(self, at: usize, bytes: usize) -> &'e [u8] {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { slice::from_raw_parts(self.0.add(at).as_ptr(), bytes) }
     }
 
-    /// The first word.
+    /// The header word.
     #[inline]
     fn word(self) -> u64 {
-        // SAFETY: every entry has one.
+        // SAFETY: every entry has a header word.
         u64::from_le_bytes(unsafe { self.get(0) })
     }
 
     #[inline]
     pub(super) fn shape(self) -> Shape {
         Shape::of(self.word(), || {
-            // SAFETY: where they are asked for, they are there.
+            // SAFETY: this is called only for long entries, which have both lengths.
             let lengths: [[u8; 4]; 2] = unsafe { [self.get(WORD_BYTES), self.get(WORD_BYTES + 4)] };
             lengths.map(u32::from_le_bytes)
         })
     }
 
-    /// What stands for the value here.
+    /// The inline value, or the bytes of its pointer.
     #[inline]
     pub(super) fn value_bytes(self) -> &'e [u8] {
         let shape = self.shape();
-        // SAFETY: as the shape says.
+        // SAFETY: the range comes from the entry's shape.
         unsafe { self.slice(shape.value_at(), shape.value_bytes) }
     }
 
-    /// The address of what lies apart. Of no meaning where nothing does.
+    /// The pointer to an out-of-line value. Meaningless for an inline value.
     #[inline]
     pub(super) fn heap_ptr<T>(self) -> *mut T {
         let mut word = [0; 8];
@@ -119,11 +119,11 @@ impl<'e> EntryRef<'e> {
         ptr::with_exposed_provenance_mut(u64::from_le_bytes(word) as usize)
     }
 
-    /// Where the structure is, which has to be a `K`.
+    /// A pointer to the structure, which must be a `K`.
     #[inline]
     pub(super) fn structure<K: Structure>(self) -> *mut K {
         match is_inline::<K>() {
-            // SAFETY: as the shape says.
+            // SAFETY: the offset comes from the entry's shape.
             true => unsafe { self.0.add(self.shape().value_at()) }
                 .cast()
                 .as_ptr(),
@@ -134,26 +134,25 @@ impl<'e> EntryRef<'e> {
     #[inline]
     pub fn key(self) -> &'e [u8] {
         let shape = self.shape();
-        // SAFETY: as the shape says; a key never changes.
+        // SAFETY: the range comes from the entry's shape, and a key never changes.
         unsafe { self.slice(shape.key_at(), shape.key_bytes) }
     }
 
-    /// Whether it is the entry of `key`.
     #[inline]
     pub fn has_key(self, key: &[u8]) -> bool {
         match Shape::short_key(self.word()) {
-            // SAFETY: as the first word says.
+            // SAFETY: the range comes from the header word.
             Some((at, bytes)) => keys_equal(unsafe { self.slice(at, bytes) }, key),
             None => self.key() == key,
         }
     }
 
-    /// Place in the log of the last change.
+    /// The log position of the last change.
     #[inline]
     pub fn version(self) -> u64 {
         let shape = self.shape();
         let upper = match shape.has(WIDE) {
-            // SAFETY: as the shape says.
+            // SAFETY: a wide entry has the upper version bits.
             true => u16::from_le_bytes(unsafe { self.get(shape.fields_at()) }),
             false => 0,
         };
@@ -167,25 +166,25 @@ impl<'e> EntryRef<'e> {
         match (shape.has(EXPIRY), shape.has(WIDE)) {
             (false, _) => 0,
             (true, false) => {
-                // SAFETY: as the shape says.
+                // SAFETY: the shape has a 5-byte expiry.
                 let [a, b, c, d, e] = unsafe { self.get(shape.expiry_at()) };
                 EXPIRY_EPOCH_MS + u64::from_le_bytes([a, b, c, d, e, 0, 0, 0])
             }
-            // SAFETY: as the shape says.
+            // SAFETY: the shape has an 8-byte expiry.
             (true, true) => u64::from_le_bytes(unsafe { self.get(shape.expiry_at()) }),
         }
     }
 
-    /// When the key was last touched, and how often; `None` where no eviction policy asked since.
+    /// The access clock, or `None` if the key was never accessed under an LRU or LFU policy.
     #[inline]
     pub fn clock(self) -> Option<Clock> {
         let shape = self.shape();
-        // SAFETY: as the shape says.
+        // SAFETY: this is called only if the shape has a clock.
         let clock = || Clock::of_bytes(unsafe { self.get(shape.key_at() - CLOCK_BYTES) });
         shape.has(CLOCK).then(clock)
     }
 
-    /// All that the entry bears besides key and value.
+    /// The version, expiry and clock.
     pub fn meta(self) -> EntryMeta {
         EntryMeta {
             version: self.version(),
@@ -204,7 +203,7 @@ impl<'e> EntryRef<'e> {
         expires_at_ms != 0 && expires_at_ms <= now_ms
     }
 
-    /// The value where it is a string.
+    /// The value, if it is a string.
     #[inline]
     pub fn string(self) -> Option<StringRef<'e>> {
         match self.shape().kind {
@@ -232,7 +231,7 @@ impl<'e> EntryRef<'e> {
         i64::from_le_bytes(word)
     }
 
-    /// The structure that is the value, where it is one of this type.
+    /// The value, if it is a `K`.
     #[inline]
     pub fn read<K: Structure>(self) -> Option<&'e K> {
         let is_match = self.shape().kind == LIST + K::TYPE as u8;
@@ -241,7 +240,7 @@ impl<'e> EntryRef<'e> {
     }
 
     pub fn value(self) -> ValueRef<'e> {
-        // SAFETY: the kind says what is there. It stays while the entry is borrowed.
+        // SAFETY: the kind identifies the type, and the value lives as long as the entry is borrowed.
         unsafe {
             match self.shape().kind {
                 BYTES => ValueRef::String(StringRef::Bytes(self.value_bytes())),
@@ -257,7 +256,7 @@ impl<'e> EntryRef<'e> {
         }
     }
 
-    /// Bytes that the allocator gave for key and value. O(1).
+    /// The bytes allocated for key and value. O(1).
     #[inline]
     pub fn bytes(self) -> usize {
         let shape = self.shape();
@@ -270,7 +269,7 @@ impl<'e> EntryRef<'e> {
 
     fn heap_value_bytes(self) -> usize {
         match self.value() {
-            // SAFETY: a string that does not lie here is a text.
+            // SAFETY: an out-of-line string is a `Text`.
             ValueRef::String(_) => {
                 let text = unsafe { &*self.heap_ptr::<Text>() };
                 good_size(size_of::<Text>()) + text.heap_bytes()

@@ -1,10 +1,10 @@
-//! One cache line of the table: nine places for entries.
+//! A bucket: one cache line with nine entry slots.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 9 | the places' tags, bits of their keys' hashes; 0: free |
-//! | 1 | entries that found no place here and lie further on; 255: so many or more, for ever |
-//! | 54 | the places' addresses, 6 bytes each |
+//! | 9 | a tag per slot, taken from the key's hash; 0: free |
+//! | 1 | count of entries that overflowed past this bucket; sticks at 255 |
+//! | 54 | an entry address per slot, 6 bytes each |
 
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -13,18 +13,17 @@ use crate::value::{Structure, Text};
 
 use super::super::entry::{Entry, EntryRef};
 
-/// Entries that a bucket has room for.
 pub const BUCKET_SLOTS: usize = 9;
 
 const OVERFLOW_AT: usize = BUCKET_SLOTS;
 const ADDRESSES_AT: usize = OVERFLOW_AT + 1;
 const ADDRESS_BYTES: usize = 6;
 
-/// The bytes that are `wanted`, a bit each.
+/// Returns a bitmask of the bytes equal to `wanted`.
 #[inline]
 fn match_bytes(bytes: [u8; 16], wanted: u8) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: every such processor has these instructions, which the target requires; they read `bytes`.
+    // SAFETY: SSE2 is part of the x86-64 baseline, and the load reads only `bytes`.
     unsafe {
         use std::arch::x86_64::{
             _mm_cmpeq_epi8, _mm_loadu_si128, _mm_movemask_epi8, _mm_set1_epi8,
@@ -42,14 +41,14 @@ fn match_bytes(bytes: [u8; 16], wanted: u8) -> u32 {
         .fold(0, |bits, byte| bits << 1 | u32::from(*byte == wanted))
 }
 
-/// Owns the entries whose addresses it has. Zeros are an empty one.
+/// Owns the entries that it points to. All-zero bytes are an empty bucket.
 #[repr(align(64))]
 pub struct Bucket([u8; 64], PhantomData<Entry>);
 
 const _: () = assert!(ADDRESSES_AT + BUCKET_SLOTS * ADDRESS_BYTES == size_of::<Bucket>());
 
 impl Bucket {
-    /// The places with this tag, a bit each.
+    /// Returns a bitmask of the slots with this tag.
     #[inline]
     fn tagged(&self, tag: u8) -> u32 {
         let mut first = [0; 16];
@@ -71,14 +70,14 @@ impl Bucket {
         self.0[at..at + ADDRESS_BYTES].copy_from_slice(&address.to_le_bytes()[..ADDRESS_BYTES]);
     }
 
-    /// The entry at a place, if one is there.
+    /// The entry in slot `index`, if any.
     #[inline]
     pub fn get(&self, index: usize) -> Option<EntryRef<'_>> {
-        // SAFETY: a place with a tag has the address of an entry that is the bucket's, and borrowed with it.
+        // SAFETY: a tagged slot points to an entry that the bucket owns, and the result borrows the bucket.
         (self.0[index] != 0).then(|| unsafe { EntryRef::from_address(self.address(index)) })
     }
 
-    /// The entry with this tag that `is_wanted`, and its place.
+    /// The entry with this tag that `is_wanted`, and its slot index.
     #[inline]
     pub fn find(
         &self,
@@ -110,7 +109,7 @@ impl Bucket {
         }
     }
 
-    /// Puts an entry at a free place. `tag` is not 0.
+    /// Stores an entry in a free slot. `tag` must not be 0.
     #[inline]
     pub fn put(&mut self, index: usize, tag: u8, entry: Entry) {
         debug_assert!(self.0[index] == 0 && tag != 0);
@@ -118,10 +117,10 @@ impl Bucket {
         self.0[index] = tag;
     }
 
-    /// Takes the entry at a place out.
+    /// Removes the entry in slot `index`.
     #[inline]
     pub fn take(&mut self, index: usize) -> Option<Entry> {
-        // SAFETY: a place with a tag has the address of an entry that is the bucket's until now.
+        // SAFETY: a tagged slot points to an entry that the bucket owns. Clearing the tag gives up ownership.
         (std::mem::take(&mut self.0[index]) != 0)
             .then(|| unsafe { Entry::from_address(self.address(index)) })
     }
@@ -131,19 +130,19 @@ impl Bucket {
         (0..BUCKET_SLOTS).for_each(|index| drop(self.take(index)));
     }
 
-    /// Whether entries lie further on that found no place here.
+    /// Whether any entry overflowed past this bucket.
     #[inline]
     pub fn has_overflow(&self) -> bool {
         self.0[OVERFLOW_AT] != 0
     }
 
-    /// Notes that an entry found no place here.
+    /// Counts an entry that overflowed past this bucket.
     #[inline]
     pub fn add_overflow(&mut self) {
         self.0[OVERFLOW_AT] = self.0[OVERFLOW_AT].saturating_add(1);
     }
 
-    /// Notes that such an entry is gone.
+    /// Undoes `add_overflow`, unless the count has saturated.
     #[inline]
     pub fn remove_overflow(&mut self) {
         if self.0[OVERFLOW_AT] != u8::MAX {
@@ -152,14 +151,14 @@ impl Bucket {
     }
 }
 
-/// An entry at its place, for changing: it may come to lie elsewhere in memory.
+/// Mutable access to an occupied slot. A change may reallocate the entry.
 pub struct Slot<'b> {
     bucket: &'b mut Bucket,
     index: usize,
 }
 
 impl<'b> Slot<'b> {
-    /// The entry at `index`, if one is there.
+    /// `None` if slot `index` is free.
     #[inline]
     pub fn new(bucket: &'b mut Bucket, index: usize) -> Option<Self> {
         (bucket.0[index] != 0).then_some(Slot { bucket, index })
@@ -167,7 +166,7 @@ impl<'b> Slot<'b> {
 
     #[inline]
     pub fn view(&self) -> EntryRef<'_> {
-        // SAFETY: an entry is there, and borrowed with the bucket.
+        // SAFETY: the slot is occupied, and the result borrows the bucket.
         unsafe { EntryRef::from_address(self.bucket.address(self.index)) }
     }
 
@@ -190,7 +189,7 @@ impl<'b> Slot<'b> {
         unsafe { &mut *text }
     }
 
-    /// The structure for changing; `None` where the value is another.
+    /// Borrows the value mutably as a `K`. `None` if it has another type.
     #[inline]
     pub fn into_structure<K: Structure>(mut self) -> Option<&'b mut K> {
         let structure: *mut K =
@@ -200,7 +199,7 @@ impl<'b> Slot<'b> {
     }
 }
 
-/// Tells the bucket where the entry lies after a change, also one that panics.
+/// Writes the entry's address back to the bucket after a change, even on a panic.
 struct AddressGuard<'s, 'b> {
     entry: ManuallyDrop<Entry>,
     address: u64,

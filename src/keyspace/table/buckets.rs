@@ -1,4 +1,4 @@
-//! The buckets of a segment, in memory of their own.
+//! A segment's bucket array, in its own allocation.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
@@ -7,10 +7,10 @@ use std::slice;
 
 use super::bucket::Bucket;
 
-/// What whole pages are aligned to: mimalloc has a class of exactly their size then, and none else.
+/// Arrays of whole pages are page-aligned: only then does mimalloc use a class of exactly their size.
 const PAGE: usize = 4096;
 
-/// Some buckets side by side.
+/// A fixed-size array of buckets.
 pub struct Buckets {
     first: NonNull<Bucket>,
     count: u32,
@@ -20,13 +20,13 @@ pub struct Buckets {
 unsafe impl Send for Buckets where Bucket: Send {}
 
 impl Buckets {
-    /// So many empty buckets, less than 2^32. None take no memory.
+    /// Allocates `count` empty buckets, fewer than 2^32. Does not allocate for 0.
     pub fn new(count: usize) -> Buckets {
         let first = match count {
             0 => NonNull::dangling(),
             _ => {
                 let layout = layout(count);
-                // SAFETY: the layout has a size.
+                // SAFETY: the layout's size is non-zero.
                 let at = unsafe { alloc_zeroed(layout) };
                 NonNull::new(at.cast()).unwrap_or_else(|| handle_alloc_error(layout))
             }
@@ -59,7 +59,7 @@ impl Deref for Buckets {
 
     #[inline]
     fn deref(&self) -> &[Bucket] {
-        // SAFETY: so many are there, since zeros are an empty bucket.
+        // SAFETY: the allocation holds `count` buckets, and zeroed memory is a valid empty bucket.
         unsafe { slice::from_raw_parts(self.first.as_ptr(), self.count as usize) }
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes of keys, and the order that they make.
+//! Key hashes, and the scan order that they define.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -9,25 +9,25 @@ use foldhash::fast::FixedState;
 pub struct Hash64(u64);
 
 impl Hash64 {
-    /// Place in the order of scans. The top seven bits are left out: they are the tag's.
+    /// The position in scan order. Excludes the top seven bits, which the tag uses.
     #[inline]
     pub fn order(self) -> u64 {
         self.0 << 7
     }
 
-    /// All of it, as a number that sorts as the order of scans does.
+    /// The full hash, rotated so that it sorts in scan order.
     #[inline]
     pub fn sort_key(self) -> u64 {
         self.0.rotate_left(7)
     }
 
-    /// The hash with this [`Hash64::sort_key`].
+    /// The inverse of [`Hash64::sort_key`].
     #[inline]
     pub fn from_sort_key(sort_key: u64) -> Hash64 {
         Hash64(sort_key.rotate_right(7))
     }
 
-    /// What tells the entries of a bucket apart before they are looked at. Not 0.
+    /// A non-zero fingerprint that filters a bucket's entries without dereferencing them.
     #[inline]
     pub(super) fn tag(self) -> u8 {
         ((self.0 >> 57 << 1 | self.0 & 1) as u8).max(1)

@@ -1,13 +1,12 @@
-//! The hash table: extendible hashing over small tables of their own.
+//! The key table: extendible hashing over small open-addressing segments.
 //!
-//! A directory of 2^depth places points to segments of up to 2016 entries (`segment.rs`), which lie in
-//! buckets of one cache line (`bucket.rs`). A full segment splits in two by the next bit of its hashes, so
-//! that growth costs some 40 microseconds at a time and never a pause in proportion to the table. The order
-//! in which a scan visits keys is the order of their hashes, which no split or merge changes: a cursor is a
-//! place in that order, and a key that is there throughout a scan is met exactly once.
+//! A directory of 2^depth slots points to segments of up to 2016 entries (`segment.rs`), made of cache-line buckets
+//! (`bucket.rs`). A full segment splits by the next hash bit, so growth pauses for about 40 microseconds, regardless of
+//! table size. Scans visit keys in hash order, which splits and merges preserve. A cursor is a position in that order,
+//! so a key that exists throughout a scan is visited exactly once.
 //!
 //! Invariants
-//! - Buckets own their entries. Whoever has a bucket may look at them and change them.
+//! - Buckets own their entries, so borrowing a bucket borrows its entries.
 //! - All entries of a segment have their first `depth` bits of the order in common.
 //! - A segment whose keys cannot be told apart by more bits grows beyond its size instead of splitting.
 
@@ -29,24 +28,23 @@ use bucket::Bucket;
 use hash::KeyHasher;
 use segment::{GROWN_BUCKETS, SPLIT_BUCKETS, Segment, SlotIndex, for_each_hashed};
 
-/// Two sibling segments become one when together they hold no more than this: half of what one of that
-/// size has places for, and less than half of what makes it split again.
+/// Sibling segments merge when together they hold at most this many entries: half the merged segment's slots, and less
+/// than half the split threshold.
 const MERGE_ENTRIES_MAX: usize = 864;
 
-/// Places of the directory are bounded by 2^31: 2 G keys a shard and database.
+/// Limits the directory of each shard's database to 2^31 slots.
 const DEPTH_MAX: u8 = 31;
 
-/// How many times as many places as even hashes need the directory may have: more come of keys that were
-/// made to collide.
+/// The largest factor by which the directory may exceed the size that uniform hashes need. Only crafted collisions
+/// reach it.
 const SKEW_MAX: usize = 64;
 
-/// Bits of the order, from the top, that tell where a scan goes on: what a client's cursor has
-/// room for. Entries that agree in all of them are met together.
+/// The number of top order bits that fit in a client's scan cursor. Entries that share them are returned together.
 pub const SCAN_ORDER_BITS: u32 = 38;
 
 const _: () = assert!(SCAN_ORDER_BITS >= DEPTH_MAX as u32);
 
-/// Where an entry lies, until the table changes.
+/// An entry's location, valid until the table changes.
 #[derive(Clone, Copy)]
 pub struct EntryPosition {
     segment: u32,
@@ -57,12 +55,12 @@ pub struct EntryPosition {
 pub struct Table {
     hasher: KeyHasher,
     depth: u8,
-    /// Numbers of segments. Empty in a table that never had an entry.
+    /// Segment indexes. Empty until the first insertion.
     directory: Vec<u32>,
     segments: Vec<Segment>,
-    /// Segments that merging set free.
+    /// Indexes of segments freed by merges.
     free: Vec<u32>,
-    /// Segments as deep as the directory: without them it has twice the places it needs.
+    /// The number of segments at the directory's depth. At zero, the directory can be halved.
     deepest: usize,
     len: usize,
     /// Bytes of all buckets.
@@ -70,7 +68,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty table whose order is fixed by `seed`. It takes no memory of its own.
+    /// An empty table whose order is fixed by `seed`. Does not allocate.
     pub fn new(seed: u64) -> Self {
         Table {
             hasher: KeyHasher::new(seed),
@@ -84,9 +82,9 @@ impl Table {
         }
     }
 
-    /// Gives an empty table the segments that `entries` would lead to, so that adding them moves none.
+    /// Presizes an empty table, so that inserting `entries` entries needs no rehashing.
     pub fn reserve(&mut self, entries: usize) {
-        /// Entries that a segment of either size holds with few exceptions, on average.
+        /// The average load at which a segment of each size rarely overflows.
         const SPLIT_ENTRIES: usize = 1450;
         const GROWN_ENTRIES: usize = 1950;
         if !self.is_empty() || entries <= GROWN_ENTRIES {
@@ -143,7 +141,6 @@ impl Table {
         (order >> 1 >> (63 - self.depth)) as usize
     }
 
-    /// Number of the segment for `order`.
     #[inline]
     fn segment_index(&self, order: u64) -> Option<u32> {
         self.directory.get(self.directory_index(order)).copied()
@@ -160,7 +157,7 @@ impl Table {
         self.segments.get_mut(number as usize)
     }
 
-    /// Where the entry of `key` lies. O(1).
+    /// Finds the position of `key`. O(1).
     #[inline]
     pub fn locate(&self, hash: Hash64, key: &[u8]) -> Option<EntryPosition> {
         let segment = self.segment_index(hash.order())?;
@@ -215,7 +212,7 @@ impl Table {
         }
     }
 
-    /// Asks for the memory where a key's entry is listed. O(1).
+    /// Prefetches the home bucket of `hash`. O(1).
     #[inline]
     pub fn prefetch_bucket(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.order()) {
@@ -223,11 +220,11 @@ impl Table {
         }
     }
 
-    /// Asks for the memory of what may be a key's entry. O(1).
+    /// Prefetches the home bucket's entries whose tag matches. O(1).
     #[inline]
     pub fn prefetch_entry(&self, hash: Hash64) {
         if let Some(segment) = self.segment(hash.order()) {
-            // Nobody is wanted: each that is looked at is asked for.
+            // Never match, so that every candidate is prefetched.
             segment.bucket(hash).find(hash.tag(), |entry| {
                 entry.prefetch();
                 false
@@ -341,7 +338,7 @@ impl Table {
         }
     }
 
-    /// Places of the directory that share the first `depth` bits with `hash`.
+    /// The directory slots that share their first `depth` bits with `hash`.
     fn directory_range(&self, hash: Hash64, depth: u8) -> std::ops::Range<usize> {
         let width = 1usize << (self.depth - depth);
         let start = self.directory_index(hash.order()) & !(width - 1);
@@ -377,7 +374,7 @@ impl Table {
         }
     }
 
-    /// Gives up places of the directory that no segment is deep enough for.
+    /// Halves the directory while no segment needs its full depth.
     fn shrink_directory(&mut self) {
         while self.deepest == 0 && self.depth > 0 {
             self.depth -= 1;
@@ -387,9 +384,8 @@ impl Table {
         }
     }
 
-    /// Visits entries from `cursor` on in the order of scans, about `count` of them, and answers
-    /// the cursor to go on from, or 0 at the end: a place in the order of which all but the top
-    /// [`SCAN_ORDER_BITS`] are 0. `visit` may meet expired entries.
+    /// Visits about `count` entries from `cursor` on, in scan order, including expired ones. Returns the next cursor,
+    /// or 0 at the end. Only the cursor's top [`SCAN_ORDER_BITS`] bits can be set.
     ///
     /// O(count + a few buckets).
     pub fn scan<'t>(
@@ -401,7 +397,7 @@ impl Table {
         let mut at = cursor;
         let mut visited = 0;
         while let Some(segment) = self.segment(at) {
-            // The slice of this segment's orders that should hold what is still wanted.
+            // Estimate the range of this segment that holds the remaining entries to visit.
             let width = u64::MAX >> segment.depth;
             let parts = (segment.len() / count.saturating_sub(visited).max(1)) as u64 + 1;
             let upto = match parts {
@@ -425,7 +421,7 @@ impl Table {
         0
     }
 
-    /// Every entry whose place in the order of scans is from `first` to `last`, for changing.
+    /// Mutably visits the entries whose order is in `first..=last`.
     ///
     /// O(entries + a segment's size at either end).
     pub fn for_each_between(&mut self, first: u64, last: u64, mut visit: impl FnMut(Slot<'_>)) {
@@ -445,8 +441,7 @@ impl Table {
         }
     }
 
-    /// The entries of one part of the table, of which numbers count from 0, for changing. False behind the last
-    /// one. O(some thousand).
+    /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment size).
     pub fn for_each_in_segment(&mut self, number: usize, visit: impl FnMut(Slot<'_>)) -> bool {
         let Some(segment) = self.segments.get_mut(number) else {
             return false;
@@ -455,7 +450,7 @@ impl Table {
         true
     }
 
-    /// Every entry, in no order that means anything.
+    /// Iterates over all entries in unspecified order.
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         self.segments.iter().flat_map(Segment::entries)
     }
@@ -469,8 +464,8 @@ impl Table {
             .find_map(|segment| segment.pick(seed.rotate_left(32)))
     }
 
-    /// About `count` entries from a random place on. Neighbours have nothing in common but bits of their
-    /// hashes. O(count).
+    /// Samples about `count` consecutive entries from a random position. Neighbours are related only by their hashes.
+    /// O(count).
     pub fn sample(&self, count: usize, seed: u64) -> Vec<EntryRef<'_>> {
         let count = count.min(self.len);
         let mut sampled = Vec::with_capacity(count);

@@ -1,25 +1,24 @@
-//! A part of the table: buckets for the entries of one stretch of the order of scans.
+//! A table segment: the buckets for one range of the scan order.
 //!
-//! An entry's home is the bucket that the next bits of its order name. It lies there, or in the first
-//! bucket behind it that had a place; each bucket that it passed by counts it, so that a look-up goes on
-//! only where there may be more.
+//! The next bits of an entry's order select its home bucket, and collisions use linear probing. Each bucket counts the
+//! entries that overflowed past it, so a lookup stops at the first bucket without overflow.
 
 use super::super::entry::{Entry, EntryRef};
 use super::bucket::{BUCKET_SLOTS, Bucket, Slot};
 use super::buckets::Buckets;
 use super::hash::{Hash64, KeyHasher};
 
-/// Buckets of a segment that came of a split: 12 KB.
+/// The buckets of a segment after a split: 12 KB.
 pub const SPLIT_BUCKETS: usize = 192;
 
 /// Buckets above which a segment splits instead of growing: 16 KB. With a step between the two, the table
 /// is never less than half full.
 pub const GROWN_BUCKETS: usize = 256;
 
-/// How far from its home an entry may lie. A segment in which one finds no place grows.
+/// The longest probe sequence. A segment grows if an insertion would exceed it.
 const PROBES_MAX: usize = 24;
 
-/// Entries that are asked for ahead of the one that is hashed.
+/// The prefetch distance while rehashing.
 const PREFETCH_DISTANCE: usize = 24;
 
 #[derive(Default)]
@@ -30,7 +29,7 @@ pub struct Segment {
     pub depth: u8,
 }
 
-/// A place: the bucket's number, and the one in the bucket.
+/// A bucket index and a slot index within the bucket.
 pub type SlotIndex = (usize, usize);
 
 impl Segment {
@@ -42,7 +41,7 @@ impl Segment {
         }
     }
 
-    /// A segment of these entries, with more buckets where they find no place.
+    /// Builds a segment from `entries`, growing it if they do not fit.
     pub fn of(depth: u8, buckets: usize, entries: Vec<Entry>, hasher: &KeyHasher) -> Self {
         let mut segment = Segment::new(depth, buckets);
         for_each_hashed(entries, hasher, |hash, entry| {
@@ -59,12 +58,12 @@ impl Segment {
         size_of_val(&*self.buckets)
     }
 
-    /// Whether it is no larger than segments that split.
+    /// Whether the segment is below the size at which it splits.
     pub fn can_grow(&self) -> bool {
         self.buckets.len() < GROWN_BUCKETS
     }
 
-    /// Number of the bucket at home for `order`: the buckets divide the segment's stretch evenly.
+    /// The index of the home bucket of `order`. Buckets divide the segment's range evenly.
     #[inline]
     fn home_index(&self, order: u64) -> usize {
         let within = u128::from(order << self.depth);
@@ -79,7 +78,7 @@ impl Segment {
         }
     }
 
-    /// What cannot split has no other way than to let entries lie anywhere.
+    /// An oversized segment cannot split, so it may probe all its buckets.
     #[inline]
     fn probe_limit(&self) -> usize {
         match self.buckets.len() {
@@ -88,7 +87,7 @@ impl Segment {
         }
     }
 
-    /// The entry with this hash that `is_wanted`, and where it lies.
+    /// The entry with this hash that `is_wanted`, and its slot.
     #[inline]
     pub fn locate(
         &self,
@@ -114,26 +113,26 @@ impl Segment {
         self.buckets.get(bucket)?.get(index)
     }
 
-    /// The entry at a place, for changing.
+    /// Mutable access to an occupied slot.
     #[inline]
     pub fn slot(&mut self, (bucket, index): SlotIndex) -> Option<Slot<'_>> {
         Slot::new(self.buckets.get_mut(bucket)?, index)
     }
 
-    /// The bucket at home for a key, to ask for its memory.
+    /// The home bucket of `hash`, for prefetching.
     #[inline]
     pub fn bucket(&self, hash: Hash64) -> &Bucket {
         &self.buckets[self.home_index(hash.order())]
     }
 
-    /// The buckets from that at home for `order` on.
+    /// The buckets from the home bucket of `order` to the end.
     pub fn buckets_from(&self, order: u64) -> &[Bucket] {
         self.buckets
             .get(self.home_index(order)..)
             .unwrap_or_default()
     }
 
-    /// Puts an entry in. It comes back where it finds no place.
+    /// Inserts an entry, or returns it if the segment is full.
     #[inline]
     pub fn insert(&mut self, hash: Hash64, entry: Entry) -> Result<(), Entry> {
         if self.len() >= self.buckets.len() * BUCKET_SLOTS * 7 / 8 {
@@ -153,7 +152,7 @@ impl Segment {
         Err(entry)
     }
 
-    /// The buckets that an entry at `at` passed by.
+    /// Calls `update` on each bucket from `home_index` up to, but excluding, `at`.
     #[inline]
     fn for_each_probed(&mut self, home: usize, at: usize, update: fn(&mut Bucket)) {
         let mut probed = home;
@@ -163,7 +162,7 @@ impl Segment {
         }
     }
 
-    /// Puts an entry in, and grows where it finds no place.
+    /// Inserts an entry, growing the segment if necessary.
     pub fn add(&mut self, hash: Hash64, mut entry: Entry, hasher: &KeyHasher) {
         while let Err(returned) = self.insert(hash, entry) {
             self.grow(hasher);
@@ -171,7 +170,7 @@ impl Segment {
         }
     }
 
-    /// Takes the next larger number of buckets. O(entries).
+    /// Rehashes into the next larger size. O(entries).
     pub fn grow(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
             0 => 1,
@@ -182,13 +181,13 @@ impl Segment {
         *self = Segment::of(self.depth, buckets, self.take_all(), hasher);
     }
 
-    /// Half the buckets would do, and there may be fewer.
+    /// Whether the segment is under a quarter full and above its minimum size.
     pub fn should_shrink(&self) -> bool {
         let least = if self.depth == 0 { 1 } else { SPLIT_BUCKETS };
         self.buckets.len() > least && self.len() < self.buckets.len() * BUCKET_SLOTS / 4
     }
 
-    /// Gives up about half the buckets. O(entries).
+    /// Rehashes into the next smaller size. O(entries).
     pub fn shrink(&mut self, hasher: &KeyHasher) {
         let buckets = match self.buckets.len() {
             GROWN_BUCKETS if self.depth > 0 => SPLIT_BUCKETS,
@@ -221,7 +220,7 @@ impl Segment {
         self.buckets.iter().flat_map(Bucket::entries)
     }
 
-    /// Every entry, for changing.
+    /// Mutably visits every entry.
     pub fn for_each_slot(&mut self, mut visit: impl FnMut(Slot<'_>)) {
         for bucket in self.buckets.iter_mut() {
             for index in 0..BUCKET_SLOTS {
@@ -230,9 +229,9 @@ impl Segment {
         }
     }
 
-    /// An entry drawn by `seed`, each as likely as any other. `None` where there is none.
+    /// Picks a uniformly random entry by `seed`. `None` if the segment is empty.
     pub fn pick(&self, mut seed: u64) -> Option<EntryRef<'_>> {
-        // At least one place in eight is taken, but for small segments and those about to merge.
+        // At least one slot in eight is occupied, except in small segments and those about to merge.
         for _ in 0..32 {
             let index = (seed >> 32) as usize % (self.buckets.len() * BUCKET_SLOTS).max(1);
             let bucket = self.buckets.get(index / BUCKET_SLOTS)?;
@@ -245,7 +244,7 @@ impl Segment {
         self.entries().nth(nth)
     }
 
-    /// Visits the entries whose order is from `first` to `last`, both of this segment's.
+    /// Visits the entries whose order is in `first..=last`, which must be within this segment's range.
     ///
     /// O(entries + those of a few buckets more).
     pub fn for_each_between<'s>(
@@ -274,7 +273,7 @@ impl Segment {
     }
 }
 
-/// Hands over entries with their hashes. Their memory is asked for ahead.
+/// Calls `visit` with each entry and its hash, prefetching ahead.
 pub fn for_each_hashed(
     entries: Vec<Entry>,
     hasher: &KeyHasher,

@@ -46,7 +46,7 @@ fn table_matches_a_model_while_growing_and_shrinking() {
     check_bytes(&table);
 }
 
-/// No key is far likelier than another, also where the table was much larger before.
+/// Includes a table that has shrunk from a much larger size.
 #[test]
 fn random_picks_are_roughly_uniform() {
     for (most, left) in [(300, 300), (1200, 1200), (5000, 300)] {
@@ -59,7 +59,7 @@ fn random_picks_are_roughly_uniform() {
         let mut counts: HashMap<Vec<u8>, usize> = HashMap::new();
         let mut seed = 1u64;
         for _ in 0..left * 50 {
-            // Steele and others' constant: the upper half and the lower are both even.
+            // SplitMix64-style mixing, so that both halves of the seed are uniform.
             seed = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
             let mixed = (seed ^ seed >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
             let picked = table.pick(mixed ^ mixed >> 31).unwrap();
@@ -114,7 +114,7 @@ fn check_bytes(table: &Table) {
     assert_eq!(table.bucket_bytes, counted);
 }
 
-/// A table takes memory in proportion to its entries, also where there are few, and gives it back.
+/// Covers small tables, and the release of memory on removal.
 #[test]
 fn memory_is_proportional_to_the_entry_count() {
     let mut table = Table::new(7);

@@ -1,4 +1,4 @@
-//! The file `end`: how far commits and syncs got. See the parent's text.
+//! The file `end`, which records how far commits and syncs got. See the parent module.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,8 +21,7 @@ pub(super) struct EndFile {
 }
 
 impl EndFile {
-    /// Opens the file and reads it; one that is new, or that a machine crash tore, promises
-    /// nothing.
+    /// Opens and reads the file. A new or torn file reads as zeros.
     pub(super) fn open(directory: &Path) -> io::Result<(Self, End)> {
         let file = OpenOptions::new()
             .read(true)
@@ -50,8 +49,8 @@ impl EndFile {
         Ok(())
     }
 
-    /// Promises no more than `end`: before rows behind it are removed. Synced, since a machine crash must not bring
-    /// back the higher promise.
+    /// Lowers both indexes to `end`, before later rows are removed. Synced, so that a machine crash cannot restore the
+    /// higher values.
     pub(super) fn lower(&mut self, end: u64) -> io::Result<()> {
         self.set(End {
             committed: self.end.committed.min(end),

@@ -1,4 +1,4 @@
-//! The fjall database of the log, and how it gives disk space back.
+//! The log's fjall database, and how its disk space is reclaimed.
 //!
 //! A removed row keeps its space in the journal and the tables, and fjall needs more space to flush and compact it
 //! away. If that fails in the background, the database is poisoned. So on a nearly full disk it is opened *paused*,
@@ -76,7 +76,7 @@ impl Engine {
     /// Waits while a commit would wait for a flush. fjall's own wait never ends if that flush fails.
     ///
     /// # Errors
-    /// `Poisoned` if it does.
+    /// `Poisoned` if the flush fails.
     pub(super) fn await_capacity(&self) -> fjall::Result<()> {
         while !self.is_paused() && self.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX {
             self.database.persist(PersistMode::Buffer)?;
@@ -89,7 +89,7 @@ impl Engine {
         self.resume_free_bytes.is_some()
     }
 
-    /// Whether it is paused although `free_bytes` would do.
+    /// Whether the database is paused and `free_bytes` is enough to resume it.
     pub(super) fn may_resume(&self, free_bytes: u64) -> bool {
         self.resume_free_bytes
             .is_some_and(|bytes| free_bytes >= bytes)
@@ -103,7 +103,7 @@ impl Engine {
         }
     }
 
-    /// About the disk space that the database takes.
+    /// The approximate size of the database on disk.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.database.disk_space().unwrap_or(0)
     }

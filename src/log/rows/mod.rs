@@ -1,24 +1,23 @@
-//! The log as rows of a fjall database, for those who prefer a known engine to a fast one.
+//! A log backend on fjall, slower than the segment log but built on an established engine.
 //!
-//! One row per record (which is a batch of commands already). fjall blocks, so a thread of its own
-//! (`thread`) commits; while one commit is in flight, what is appended goes into the next.
+//! Each record, already a batch of commands, is one row. fjall blocks, so a dedicated thread (`thread`) commits.
+//! Records appended while a commit is in flight are grouped into the next one.
 //!
 //! # Rows
-//! Keyspace `log`: key = index (8 bytes, big-endian); value = term, leader (8 each), kind (1), crc32
-//! of key and value but for itself (4), payload; numbers little-endian. Keyspace `state`: `purged`
-//! = term, leader, index of what was purged up to.
+//! Keyspace `log`: key = index (8 bytes, big-endian); value = term, leader (8 each), kind (1), crc32 of the key and the
+//! rest of the value (4), payload; numbers are little-endian. Keyspace `state`: `purged` = term, leader and index of
+//! the last purged record.
 //!
-//! # The end
-//! fjall takes a damaged journal for a torn one and goes on without what follows the damage. So
-//! that this cannot pass for the end of the log, the file `end` beside the database says how far
-//! commits and syncs got; it is written after each, unsynced, which a kill cannot lose and a
-//! machine crash can only set back. Recovery refuses a log that ends before what was synced, and,
-//! within the same boot, before what was committed.
+//! # The `end` file
+//! fjall treats a corrupt journal as a torn one, and silently drops everything after the damage. To detect that, the
+//! file `end` next to the database records how far commits and syncs got. It is written after each, without a sync: a
+//! kill cannot lose it, and a machine crash can only set it back. Recovery rejects a log that ends before the synced
+//! index or, within the same boot, before the committed one.
 //!
 //! Format version 1 of `end`: one past the last committed index (8), one past the last synced
 //! index (8), crc32 of both (4).
 //!
-//! Not done here: following fjall's own files. What it cannot open is damage.
+//! fjall's own files are not inspected. A database that fjall cannot open counts as corrupt.
 
 mod end;
 mod engine;
@@ -57,7 +56,7 @@ use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
 
 pub(super) use self::recovery::exists_in;
 
-/// The log on fjall. See the module's text.
+/// The fjall-backed log. See the module documentation.
 pub struct RowLog {
     shared: Rc<Shared>,
 }
@@ -72,7 +71,7 @@ struct Shared {
 struct State {
     memory: LogCache,
     queue: VecDeque<Batch>,
-    /// Truncations in the queue: until they are committed rows may be there that are gone.
+    /// The number of queued truncations. Until they commit, the database may hold removed rows.
     truncations_queued: usize,
     poison: Option<Poison>,
     /// The rows as committed.
@@ -83,7 +82,7 @@ struct State {
 }
 
 impl RowLog {
-    /// Opens or makes the log in `directory`; see [`super::open`].
+    /// Opens or creates the log in `directory`; see [`super::open`].
     pub fn open(
         directory: &Path,
         options: Options,
@@ -160,7 +159,7 @@ impl RowLog {
 
     fn queue_change(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
-        // Nobody may wait any more: the change stands all the same.
+        // The change applies even if the caller has dropped its future.
         let done: Done = Box::new(move |result| drop(sender.send(result)));
         self.queue(operation, true, done);
         Box::pin(async move {
@@ -173,7 +172,7 @@ impl RowLog {
 
 impl Drop for RowLog {
     fn drop(&mut self) {
-        // The writer task finds the log gone and ends.
+        // Wake the writer task, so that it sees the drop and exits.
         self.shared.signal.raise();
     }
 }
@@ -195,7 +194,7 @@ impl State {
         None
     }
 
-    /// Takes note of a commit that held `truncations`.
+    /// Records a commit that included this many `truncations`.
     fn committed(&mut self, extent: Extent, synced: bool, truncations: usize) {
         self.extent = extent;
         self.truncations_queued -= truncations;
@@ -210,7 +209,7 @@ impl State {
     }
 }
 
-/// Commits what queues, one turn after the other, until the log's handle is dropped.
+/// The writer task: commits queued batches until the log is dropped.
 async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
     loop {
         {
@@ -222,7 +221,7 @@ async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 }
 
 impl Shared {
-    /// Commits one turn; `false` when nothing was queued.
+    /// Commits the next group of batches. Returns false if the queue is empty.
     async fn commit_next(&self) -> bool {
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64;
         let (batches, bytes) =
@@ -246,7 +245,7 @@ impl Shared {
         true
     }
 
-    /// Commits `batches`, or returns what is lacking for that.
+    /// Commits `batches`, or returns the shortage that prevents it.
     async fn commit(&self, batches: &[Batch], bytes: u64) -> io::Result<Option<Shortage>> {
         let sync = batches.iter().any(|batch| batch.sync);
         let priority = queue::priority(batches);
@@ -304,7 +303,7 @@ impl Shared {
             }
         };
         if !is_synced {
-            // What was written before reaches the disk as promised. The next turn reports a failure.
+            // Earlier writes must still be synced on time. The next commit reports any failure.
             let sync = Batch {
                 operation: Operation::Records(Vec::new()),
                 sync: true,
@@ -367,7 +366,7 @@ impl Log for RowLog {
             if !records.is_empty() || range.is_empty() {
                 return Ok(records);
             }
-            // What is not in memory has been committed.
+            // Records that are not cached are in the database.
             self.read_committed(range.start..range.end.min(recent), bytes_max)
                 .await
         })

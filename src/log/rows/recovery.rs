@@ -1,4 +1,4 @@
-//! Rows to records and back, and reading them all when the log opens.
+//! The encoding of records as rows, and the recovery scan when the log opens.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +21,7 @@ use super::thread::Extent;
 /// Folder of the database inside the log's directory.
 pub(super) const DATABASE: &str = "rows";
 
-/// Whether a log of this kind lies in `directory`.
+/// Whether `directory` contains a fjall log.
 pub(in crate::log) fn exists_in(directory: &Path) -> bool {
     directory.join(DATABASE).exists()
 }
@@ -31,7 +31,7 @@ const ROW_HEADER_BYTES: usize = 21;
 /// Rows between two progress calls.
 const PROGRESS_ROWS: u64 = 4096;
 
-/// What the directory held.
+/// The state recovered from the directory.
 pub(super) struct Recovered {
     pub(super) engine: Engine,
     pub(super) end_file: EndFile,
@@ -154,7 +154,7 @@ impl Recovered {
         Ok(())
     }
 
-    /// Decides whether the rows may end where they do.
+    /// Checks the end of the rows against the `end` file and the shutdown marker.
     fn check_end(
         &mut self,
         path: &Path,

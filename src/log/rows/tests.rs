@@ -1,4 +1,4 @@
-//! Damage to a fjall log's files.
+//! Recovery of a fjall log from corrupted files.
 
 use std::fs;
 use std::path::Path;

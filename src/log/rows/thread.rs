@@ -32,27 +32,27 @@ use crate::log::queue::Operation;
 use crate::log::space::Priority;
 use crate::sync::Mutex;
 
-/// What is committed at once; without records it is a sync.
+/// Operations that are committed together. Without records, it is just a sync.
 pub(super) struct CommitGroup {
     pub(super) operations: Vec<Operation>,
-    /// Of the payloads.
+    /// The total size of the payloads.
     pub(super) bytes: u64,
     pub(super) priority: Priority,
     pub(super) sync: bool,
 }
 
-/// The rows that are there.
+/// The end and size of the stored rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Extent {
-    /// One past the last index, of a row or of what was purged.
+    /// One past the last stored or purged index.
     pub(super) end: u64,
     /// Bytes of all values.
     pub(super) bytes: u64,
 }
 
-/// Why a turn was not committed.
+/// Why a group was not committed.
 pub(super) enum CommitError {
-    /// For lack of space or descriptors. Nothing has changed, and it may be tried again.
+    /// Space or descriptors ran out. Nothing has changed, and the commit may be retried.
     Shortage(io::Error),
     Failure(io::Error),
 }
@@ -75,7 +75,7 @@ impl Committer {
         recovered: Recovered,
         faults: Option<Faults>,
     ) -> io::Result<Self> {
-        // One turn is in flight at a time: the log's task awaits each.
+        // Only one group is in flight, because the log's task awaits each.
         let (groups, inbox) = bounded(1);
         let rows = Arc::new(Mutex::new(Some(recovered.engine.rows.clone())));
         let worker = Worker {
@@ -106,7 +106,7 @@ impl Committer {
     ) -> oneshot::Receiver<Result<Extent, CommitError>> {
         let (reply, receiver) = oneshot::channel();
         if let Some(groups) = &self.groups {
-            // A thread that is gone drops the reply, which the waiting side sees.
+            // If the thread has exited, the reply sender is dropped, which the caller sees.
             let _ = groups.try_send((group, reply));
         }
         receiver
@@ -117,7 +117,7 @@ impl Drop for Committer {
     fn drop(&mut self) {
         self.groups = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has shown itself as failed answers already.
+            // A panic in the thread has already failed the pending commit.
             let _ = thread.join();
         }
         self.rows.lock().take();
@@ -173,7 +173,7 @@ impl Worker {
     fn commit(&mut self, group: &CommitGroup) -> io::Result<()> {
         loop {
             let engine = self.ensure_space(group)?;
-            // The sizes are copied only for the rare turn that removes rows.
+            // The sizes are copied only for the rare group that removes rows.
             let removes = |operation| !matches!(operation, &Operation::Records(_));
             let sizes = group
                 .operations
@@ -187,7 +187,7 @@ impl Worker {
                     self.engine = Some(engine);
                     return Ok(());
                 }
-                // The turn may be repeated, so it is rolled back like one that failed in the database.
+                // The group may be repeated, so it is rolled back like one that failed in the database.
                 Ok(Err(error)) => error.into(),
                 Err(error) => error,
             };
@@ -208,7 +208,7 @@ impl Worker {
         let probe = File::open(&self.path).map(drop);
         let error = io_error(error);
         if !is_poisoned && !disk::is_shortage(&error) {
-            // Reads go on.
+            // Keep the database open for reads.
             self.engine = Some(engine);
             return Err(error);
         }
@@ -260,7 +260,7 @@ impl Worker {
         Ok(engine)
     }
 
-    /// Takes the database, once it is open and the disk has room for `group`.
+    /// Takes the database, once it is open and the disk has space for `group`.
     fn ensure_space(&mut self, group: &CommitGroup) -> io::Result<Engine> {
         loop {
             let engine = match self.engine.take() {

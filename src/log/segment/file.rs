@@ -21,12 +21,12 @@ pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SEGMENT_SUFFIX}"))
 }
 
-/// Name of a file that waits to become a segment, made for or left by the segment `sequence`.
+/// The path of a spare file, which is being prepared for the segment `sequence` or was retired from it.
 pub(super) fn spare_path(directory: &Path, sequence: u64) -> PathBuf {
     directory.join(format!("{sequence:016}{SPARE_SUFFIX}"))
 }
 
-/// What a name in the directory says the file is.
+/// A file's role, according to its name.
 pub(super) enum FileKind {
     Segment(u64),
     Spare(u64),
@@ -42,11 +42,10 @@ pub(super) fn file_kind(name: &str) -> FileKind {
     }
 }
 
-/// Whether the disk with this device number has no cache to flush, or a write can pass it (FUA).
-/// One that the kernel says nothing about counts as having neither.
+/// Whether the device has no volatile write cache, or supports FUA writes. False if sysfs has no information on it.
 fn disk_syncs_with_write(device: u64) -> bool {
     let number = format!("{}:{}", libc::major(device), libc::minor(device));
-    // A partition has no queue of its own: its disk lies one above it.
+    // A partition has no queue directory; its parent disk does.
     let queue = ["queue", "../queue"].map(|queue| format!("/sys/dev/block/{number}/{queue}"));
     let attribute_is = |name: &str, text: &str| {
         let read = |queue: &String| std::fs::read_to_string(format!("{queue}/{name}")).ok();
@@ -109,13 +108,12 @@ impl SegmentFile {
         self.bytes().saturating_sub(SEGMENT_HEADER_BYTES)
     }
 
-    /// Descriptor for writes past the page cache; see [`crate::rt::file`].
+    /// The `O_DIRECT` descriptor, if supported; see [`crate::rt::file`].
     pub(super) fn direct_fd(&self) -> Option<RawFd> {
         self.direct.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Whether the disk makes a write durable as it takes it, so that a sync of it is no command
-    /// of its own.
+    /// Whether the disk can make a write durable without a separate flush command.
     pub(super) fn syncs_with_write(&self) -> bool {
         self.syncs_with_write
     }
@@ -124,14 +122,14 @@ impl SegmentFile {
         self.buffered.as_raw_fd()
     }
 
-    /// Writes into the page cache. Grows the file where the end lies behind its own.
+    /// Writes through the page cache, extending the file if needed.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.buffered.write_all_at(bytes, offset)?;
         self.record_end(offset + bytes.len() as u64);
         Ok(())
     }
 
-    /// As [`SegmentFile::write_at`], with one vectored write as a rule. Returns the bytes written.
+    /// As [`SegmentFile::write_at`], usually with a single vectored write. Returns the bytes written.
     pub(super) fn write_spliced_at(
         &self,
         frame: &[u8],
@@ -192,7 +190,7 @@ impl SegmentFile {
         }
     }
 
-    /// Takes note that the file now reaches to `end` at least.
+    /// Records that the file is now at least `end` bytes long.
     pub(super) fn record_end(&self, end: u64) {
         self.bytes.fetch_max(end, Ordering::Relaxed);
     }
@@ -251,9 +249,8 @@ pub(super) enum Fill {
     Reserved,
 }
 
-/// Makes the file at `path` into the segment `sequence` of at least `bytes`: header first, zeros
-/// where it never had bytes, synced. `should_continue` is asked now and then; `false` gives
-/// `ErrorKind::Interrupted`.
+/// Turns the file at `path` into the segment `sequence` of at least `bytes`: writes the header, extends the file with
+/// zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
 pub(super) fn initialise(
     path: &Path,
     sequence: u64,
@@ -278,7 +275,7 @@ pub(super) fn initialise(
     file.write_all_at(&block, 0)?;
     // SAFETY: the call takes no pointers, and `file` is open.
     let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
-    // If that fails for want of space, so will the zeros.
+    // If fallocate fails for lack of space, so will writing the zeros.
     if fill == Fill::Zeros || !reserve() {
         let (start, end) = (
             existing_bytes.max(SEGMENT_HEADER_BYTES),
@@ -309,7 +306,7 @@ fn fill_zeros(
     Ok(())
 }
 
-/// A number that nobody can foretell: the standard library's hash keys are random.
+/// An unpredictable number, from the standard library's random hash keys.
 fn random() -> u64 {
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u64(crate::clock::now_us());

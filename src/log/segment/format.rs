@@ -1,4 +1,4 @@
-//! Bytes of segment headers, frames and records. The table stands in the parent's module doc.
+//! Encodes and decodes segment headers, frames and records. The parent module documents the layout.
 
 use crc32fast::Hasher;
 
@@ -24,9 +24,8 @@ const TAG_TRUNCATE: u8 = 1;
 const TAG_TRUNCATE_ALL: u8 = 2;
 const TAG_PURGE: u8 = 3;
 
-/// What every checksum of one segment starts from: a hash of the segment's sequence number and of
-/// a number drawn anew in each life of the file, so that neither stale frames of a recycled file
-/// nor a segment stored as a value inside another one ever validate.
+/// The initial value of a segment's checksums: a hash of its sequence number and of a salt that is new for each use of
+/// the file. So neither stale frames in a recycled file, nor a segment stored as a value inside another, can validate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seed(u32);
 
@@ -41,7 +40,7 @@ impl Seed {
 pub(super) struct SegmentHeader {
     pub(super) sequence: u64,
     pub(super) salt: u64,
-    /// Whether the file had an earlier life whose bytes may still lie behind the last frame.
+    /// Whether the file was used before, so that stale bytes may follow the last frame.
     pub(super) recycled: bool,
 }
 
@@ -106,8 +105,8 @@ pub(super) enum Change<'a> {
         through: Position,
         /// Sequence number of the oldest segment that is still needed.
         oldest_segment: u64,
-        /// The log's last record at that moment (or `through`): what the next one follows, even
-        /// once the segment that holds the last one is dropped.
+        /// The log's last record at the time of the purge (or `through`). The next record must follow it, even after
+        /// its segment is dropped.
         last: Position,
     },
 }
@@ -130,11 +129,11 @@ pub(super) struct FrameEncoder<'b, 'a> {
     spliced_bytes: usize,
 }
 
-/// Bytes of a frame that are not in its buffer, with the position there at which they belong.
+/// Payload bytes that were not copied into the frame's buffer, and the buffer offset at which they belong.
 pub(super) type Splice<'a> = (usize, &'a [u8]);
 
 impl<'b, 'a> FrameEncoder<'b, 'a> {
-    /// Begins a frame that will lie at `offset` of its segment. Clears `buffer`.
+    /// Starts a frame for `offset` in its segment. Clears `buffer`.
     pub(super) fn new(buffer: &'b mut AlignedBuffer, seed: Seed, offset: u64) -> Self {
         buffer.clear();
         buffer.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
@@ -158,7 +157,7 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         }
     }
 
-    /// Adds a change, and gives its offset in the segment.
+    /// Adds a change, and returns its offset in the segment.
     pub(super) fn push(&mut self, change: Change<'a>) -> u64 {
         let purge_payload;
         let (tag, kind, position, payload): (u8, u8, Position, &[u8]) = match change {
@@ -208,7 +207,7 @@ impl<'b, 'a> FrameEncoder<'b, 'a> {
         offset
     }
 
-    /// Fills in the frame's header; the buffer then holds the whole frame, but for the splices that are returned.
+    /// Fills in the frame's header. The buffer then holds the frame, except for the returned splices.
     pub(super) fn finish(self, sequence: u64, watermark: u64) -> Vec<Splice<'a>> {
         let payload = (self.buffer.len() + self.spliced_bytes - FRAME_HEADER_BYTES) as u64;
         let records = self.records.finalize();
@@ -238,8 +237,7 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// The header at `offset` of the segment whose bytes are `segment`, if a frame of this life of
-    /// the file begins there.
+    /// The frame header at `offset` in `segment`, if it is valid under `seed`.
     pub(super) fn find(segment: &[u8], offset: u64, seed: Seed) -> Option<Self> {
         let start = usize::try_from(offset).ok()?;
         let header = segment.get(start..start.checked_add(FRAME_HEADER_BYTES)?)?;
@@ -296,7 +294,7 @@ impl FrameHeader {
     }
 }
 
-/// Bytes of the record that begins at the start of `bytes`, going by its header alone.
+/// The size of the record at the start of `bytes`, according to its unverified header.
 pub(super) fn record_bytes_at(bytes: &[u8]) -> Option<usize> {
     let header = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload = usize::try_from(u64_at(header, 0)).ok()?;
@@ -305,7 +303,7 @@ pub(super) fn record_bytes_at(bytes: &[u8]) -> Option<usize> {
         .checked_next_multiple_of(ALIGNMENT_BYTES)
 }
 
-/// The change at the start of `bytes` and the bytes it takes; `None` where it is damaged or cut.
+/// The change at the start of `bytes`, and its size; `None` if it is corrupt or truncated.
 pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usize)> {
     let taken = record_bytes_at(bytes)?;
     let record = bytes.get(..taken)?;
@@ -335,12 +333,12 @@ pub(super) fn decode_change(bytes: &[u8], seed: Seed) -> Option<(Change<'_>, usi
     Some((change, taken))
 }
 
-/// Covers a record but for the checksum's own four bytes.
+/// The checksum of a record, excluding the checksum field.
 fn record_checksum(seed: Seed, record: &[u8]) -> u32 {
     spliced_checksum(seed, record, &[])
 }
 
-/// Of a record whose payload begins with `spliced`, which is not in it.
+/// The checksum of a record whose payload starts with `spliced`, which `record` does not contain.
 fn spliced_checksum(seed: Seed, record: &[u8], spliced: &[u8]) -> u32 {
     let mut hasher = seed.hasher();
     hasher.update(&record[..36]);

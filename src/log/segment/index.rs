@@ -1,4 +1,4 @@
-//! Where each live record lies on disk: the log as the frames written so far add up to it.
+//! Maps each live record to its segment and offset, according to the frames written so far.
 
 use std::collections::VecDeque;
 
@@ -43,11 +43,10 @@ impl Index {
         (!self.locations.is_empty()).then_some(self.start)
     }
 
-    /// Takes over a change that lies at `offset` of the segment `sequence`.
+    /// Applies the change stored at `offset` of the segment `sequence`.
     ///
     /// # Errors
-    /// A record whose index does not follow gives the index that should have come; nothing is
-    /// changed then.
+    /// The expected index, if a record is out of sequence. Nothing changes in that case.
     pub(super) fn apply(
         &mut self,
         change: &Change<'_>,

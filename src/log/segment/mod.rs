@@ -1,10 +1,10 @@
 //! The native log: segment files, one write per group of records that queued together.
 //!
 //! # Files
-//! `0000000000000001.segment` and so on, numbered without a gap, of [`Options::segment_bytes`] each
-//! (less on a tight disk; a single frame larger than that makes its segment longer). They are allocated, or filled with zeros,
-//! ahead of use by a thread of their own (`preallocator`) and, once purged, renamed to `.spare` and reused.
-//! `mark` beside them tells the boot and the last stop.
+//! `0000000000000001.segment` and so on, numbered without gaps, of [`Options::segment_bytes`] each (less on a nearly
+//! full disk, more if a single frame is larger). A dedicated thread (`preallocator`) allocates or zero-fills them ahead
+//! of use. Purged segments are renamed to `.spare` and reused. The shutdown marker, `mark`, records the boot id and how
+//! the log was last stopped.
 //!
 //! # Bytes (format version 1; all numbers little-endian)
 //! Segment header, the first 4096 bytes of a file; zero where not listed:
@@ -13,16 +13,16 @@
 //! |---|---|---|
 //! | 0 | 8 | `quoraseg` |
 //! | 8 | 1 | format version |
-//! | 9 | 1 | 1: the file had an earlier life, stale bytes may follow the last frame |
+//! | 9 | 1 | 1: the file is recycled; stale bytes may follow the last frame |
 //! | 12 | 8 | sequence number of the segment, as in its name |
-//! | 20 | 8 | salt, random in each life |
+//! | 20 | 8 | salt, random for each use of the file |
 //! | 28 | 4 | crc32 of bytes 0..28 |
 //!
 //! The crc32 of (sequence number, salt) seeds every other checksum of the segment.
 //!
-//! Frame: what one write puts down. It begins where the last one ended, or at the next multiple
-//! of 4096 behind that (always so for a durable write, whose blocks are never written again once
-//! acknowledged). What lies between is not part of the log.
+//! Frame: the data of one write. It starts where the previous one ended, or at the next multiple of 4096. A durable
+//! write always does the latter, and its blocks are never rewritten once acknowledged. The padding is not part of the
+//! log.
 //!
 //! | at | bytes | |
 //! |---|---|---|
@@ -33,7 +33,7 @@
 //! | 16 | 8 | sequence number of the frame, from 1, without a gap over all segments |
 //! | 24 | 8 | watermark: the last frame known to be on disk when this one was written |
 //! | 32 | 4 | count of records |
-//! | 36 | 4 | crc32 of the record headers, in a row |
+//! | 36 | 4 | crc32 of the concatenated record headers |
 //! | 40 | 4 | crc32 of the frame's offset in the file (8 bytes) and of bytes 0..40 |
 //! | 44 | 4 | zero |
 //!
@@ -45,24 +45,24 @@
 //! | 8 | 8 | term |
 //! | 16 | 8 | leader |
 //! | 24 | 8 | index |
-//! | 32 | 1 | 0 record, 1 truncate behind this position, 2 truncate all, 3 purge through it |
-//! | 33 | 1 | kind, as the layer above gave it |
+//! | 32 | 1 | 0 record, 1 truncate after this position, 2 truncate all, 3 purge through it |
+//! | 33 | 1 | kind, defined by the layer above |
 //! | 34 | 2 | zero |
-//! | 36 | 4 | crc32 of the record but for these four bytes |
+//! | 36 | 4 | crc32 of the record without these four bytes |
 //! | 40 | | payload, and zeros up to a multiple of 8 |
 //!
 //! A purge's payload: the sequence number of the oldest segment still needed (8 bytes), then term,
 //! leader and index (8 each) of the log's last record at that moment.
 //!
 //! # Invariants
-//! - At most one durable write or sync is in flight; what is appended meanwhile and must wait goes
-//!   out together in the next one. No timer.
+//! - At most one durable write or sync is in flight. Appends that queue meanwhile are grouped into the next one,
+//!   without a timer.
 //! - A durable frame makes everything before it durable too: with unsynced frames ahead it is
 //!   written through the page cache and all is synced together.
 //! - Segments are dropped oldest first, after the purge that allows it is on disk; so replaying
 //!   what is left gives the same log.
 //!
-//! Not done here: repair. What recovery refuses is for the peers to give back.
+//! There is no repair: a log that recovery rejects must be restored from peers.
 
 mod file;
 mod format;
@@ -102,15 +102,15 @@ use super::shutdown_marker::ShutdownMarker;
 use super::signal::Signal;
 use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
 
-/// The segment log. See the module's text.
+/// The segment log. See the module documentation.
 pub struct SegmentLog {
     shared: Rc<Shared>,
     segment_bytes: u64,
-    /// The last allowance was a segment or less.
+    /// The last growth limit was one segment or less.
     is_tight: Cell<bool>,
 }
 
-/// What the log's handle and its writer task have in common.
+/// The state shared by the log's handle and its writer task.
 struct Shared {
     state: RefCell<State>,
     signal: Rc<Signal>,
@@ -119,7 +119,7 @@ struct Shared {
 }
 
 impl SegmentLog {
-    /// Opens or makes the log in `directory`; see [`super::open`].
+    /// Opens or creates the log in `directory`; see [`super::open`].
     pub fn open(
         directory: &Path,
         options: Options,
@@ -186,7 +186,7 @@ impl SegmentLog {
     fn change(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let done: Done = Box::new(move |result| {
-            // Nobody waits any more: the change stands all the same.
+            // The change applies even if the caller has dropped its future.
             let _ = sender.send(result);
         });
         let refused = self.shared.state.borrow_mut().queue(operation, true, done);
@@ -200,12 +200,12 @@ impl SegmentLog {
 
 impl Drop for SegmentLog {
     fn drop(&mut self) {
-        // The writer task finds the log gone and ends.
+        // Wake the writer task, so that it sees the drop and exits.
         self.shared.signal.raise();
     }
 }
 
-/// Makes a cut final and takes segments without use out of the way, before anything is written.
+/// Zeroes a truncated tail and retires unused segments, before anything new is written.
 fn finish_recovery(recovered: &mut recovery::Recovered, pool: &mut SegmentPool) -> io::Result<()> {
     let files = |segments: &[std::sync::Arc<file::SegmentFile>]| -> Vec<_> {
         segments
@@ -318,8 +318,8 @@ impl Log for SegmentLog {
         }
     }
 
-    /// What waits for room was acknowledged to nobody: it is given up, and the next start looks at the log as
-    /// behind a kill.
+    /// Appends that wait for space were never acknowledged, and are abandoned. The next start then recovers as after a
+    /// kill.
     fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             if self.shared.state.borrow_mut().throttle.close() {

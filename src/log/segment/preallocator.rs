@@ -20,7 +20,7 @@ use crate::rt::file::BLOCK_BYTES;
 
 use super::file::{self, Fill, SegmentFile};
 
-/// Jobs that wait for the thread: one segment being made ready and a few purges, each awaited.
+/// The job queue's capacity. Normally it holds one preallocation and a few purges, each of which is awaited.
 const JOBS_MAX: usize = 64;
 
 enum Job {
@@ -47,8 +47,8 @@ pub(super) struct SegmentPool {
 }
 
 impl SegmentPool {
-    /// Makes the segment `sequence`, out of a spare file where there is one. The file has its
-    /// final name, on disk, only once its header and zeros are.
+    /// Creates the segment `sequence`, reusing a spare file if there is one. The file gets its final name only once its
+    /// header and zeros are on disk.
     pub(super) fn prepare(
         &mut self,
         sequence: u64,
@@ -118,7 +118,7 @@ impl SegmentPool {
     }
 }
 
-/// Handle to the thread. Dropping it ends the thread, giving up a segment that is being filled.
+/// Handle to the thread. Dropping it ends the thread, abandoning a segment that is being filled.
 pub(super) struct Preallocator {
     jobs: Option<Sender<Job>>,
     stopping: Arc<AtomicBool>,
@@ -150,7 +150,7 @@ impl Preallocator {
         }
     }
 
-    /// Asks for the segment `sequence`.
+    /// Requests the segment `sequence`.
     pub(super) fn prepare(
         &self,
         sequence: u64,
@@ -170,7 +170,7 @@ impl Preallocator {
         self.send(Job::DeleteSpares);
     }
 
-    /// Gives back segments that the log no longer needs, oldest first.
+    /// Recycles or deletes segments that the log no longer needs, oldest first.
     pub(super) async fn retire(&self, segments: Vec<Arc<SegmentFile>>) -> io::Result<()> {
         let (reply, receiver) = oneshot::channel();
         self.send(Job::Retire { segments, reply });
@@ -180,7 +180,7 @@ impl Preallocator {
     }
 }
 
-/// The error for an answer that never came.
+/// The error for a job that was dropped without a result.
 pub(super) fn thread_exited() -> io::Error {
     io::Error::other("the segment preallocator thread has exited")
 }
@@ -190,7 +190,7 @@ impl Drop for Preallocator {
         self.stopping.store(true, Ordering::Relaxed);
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has shown itself as failed answers already.
+            // A panic in the thread has already failed the pending jobs.
             let _ = thread.join();
         }
     }
@@ -198,7 +198,7 @@ impl Drop for Preallocator {
 
 fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
     while let Ok(job) = inbox.recv() {
-        // An answer that nobody waits for any more is fine: the log is being dropped.
+        // A send fails only while the log is being dropped, which is harmless.
         match job {
             Job::Prepare {
                 sequence,

@@ -35,7 +35,7 @@ pub(super) async fn read(
     while next < end {
         let located = {
             let state = state.borrow();
-            // Appends, truncations and purges may have come while a chunk was read.
+            // The log may have changed while a chunk was read.
             if next >= state.memory.recent_start() {
                 let range = state.memory.clamp(next..end);
                 state.memory.collect(range, bytes_max, &mut records);
@@ -78,7 +78,7 @@ pub(super) async fn read(
     Ok(records)
 }
 
-/// A stretch of one segment in memory.
+/// A buffered byte range of one segment.
 struct Window {
     sequence: u64,
     offset: u64,
@@ -92,7 +92,7 @@ impl Window {
     }
 }
 
-/// The record at `offset`; `None` where what lies there is no longer, or not validly, a record.
+/// The record at `offset`; `None` if there is no valid record there.
 async fn read_one(
     window: &mut Option<Window>,
     segment: &Arc<SegmentFile>,
@@ -109,14 +109,14 @@ async fn read_one(
             if needed.is_some_and(|needed| needed <= bytes.len()) {
                 let record =
                     decode_change(bytes, segment.seed).and_then(|(change, _)| to_record(change));
-                // What was loaded for an earlier record may be older than this one.
+                // A window loaded for an earlier record may predate this one, so reload before failing.
                 if record.is_some() || just_loaded {
                     return Ok(record);
                 }
             } else if just_loaded && needed.is_none_or(|needed| needed <= wanted) {
                 return Ok(None);
             }
-            // A damaged length must not ask for more than the file has.
+            // A corrupt length must not cause a read beyond the file's size.
             let left = segment.bytes().saturating_sub(offset);
             match needed {
                 Some(needed) if needed as u64 <= left => wanted = wanted.max(needed),

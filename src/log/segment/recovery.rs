@@ -1,12 +1,12 @@
-//! Reading the segments back: the longest prefix of frames that holds, and the decision whether
-//! what follows it may be cut or proves damage.
+//! Segment log recovery: finds the longest valid prefix of frames, and decides whether the rest is a torn tail or
+//! corruption.
 //!
-//! A frame that does not validate, with nothing after it, is a write that never finished: cut.
-//! With a later frame after it, it is damage if it must have been on disk, which is so when
+//! An invalid frame with nothing after it is a torn write, and is truncated. If a later frame follows, it is corruption
+//! provided that it must have been on disk, which is the case if:
 //! - a later frame's watermark covers it, or
-//! - the machine has not been started anew since (the page cache loses nothing to a kill).
+//! - the machine has not rebooted since (a kill loses nothing in the page cache).
 //!
-//! Otherwise a machine crash took the unsynced middle and left a later page: cut there too.
+//! Otherwise a machine crash lost unsynced pages but kept a later one, and the log is truncated there too.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -26,38 +26,38 @@ use super::format::{
 };
 use super::index::Index;
 
-/// What the directory held, put together.
+/// The state recovered from the directory.
 pub(super) struct Recovered {
     pub(super) index: Index,
     /// Every segment in use, oldest first; the last one takes the next frame.
     pub(super) segments: VecDeque<Arc<SegmentFile>>,
     /// Where the next frame goes in the last segment.
     pub(super) offset: u64,
-    /// A segment behind the last one that was made ready and not begun.
+    /// A preallocated, still empty segment after the last one.
     pub(super) ready: Option<Arc<SegmentFile>>,
     /// Sequence number of the next frame.
     pub(super) frame_next: u64,
     pub(super) truncated: Option<TruncatedTail>,
-    /// From where on the last segment must be emptied where there was a cut.
+    /// After a truncation, the offset from which the last segment must be zeroed.
     pub(super) truncate_offset: u64,
-    /// Segments that a finished purge, or the cut, left without use; oldest first.
+    /// Segments made obsolete by a completed purge, and (`surplus`) those after the log's end; oldest first.
     pub(super) purged: Vec<Arc<SegmentFile>>,
     pub(super) surplus: Vec<Arc<SegmentFile>>,
     pub(super) spares: Vec<(u64, PathBuf)>,
 }
 
-/// Where a walk through the frames ended.
+/// The end of the valid frames.
 struct End {
     /// Position in the list of segments.
     at: usize,
     offset: u64,
-    /// A frame header that is whole, at this offset, over records that are not.
+    /// The offset of a frame with a valid header but invalid records, and the ordinal of the first of those.
     torn: Option<(u64, u32)>,
-    /// Bytes behind the end that cannot be told from the start of a frame.
+    /// Nonzero bytes follow the end, which may be the start of a frame.
     suspicious: bool,
 }
 
-/// A later frame, found behind the end of the walk.
+/// A frame found after the end of the valid prefix.
 #[derive(Clone, Copy)]
 struct LaterFrame {
     /// Position in the list of segments.
@@ -66,10 +66,10 @@ struct LaterFrame {
     sequence: u64,
 }
 
-/// What lies behind the end of the walk.
+/// A summary of the frames after the valid prefix.
 struct TrailingFrames {
     first: LaterFrame,
-    /// The highest watermark of all that lies there.
+    /// The highest watermark among them.
     watermark: u64,
 }
 
@@ -82,12 +82,12 @@ struct Walk<'a> {
     oldest_needed: u64,
     progress: &'a mut dyn FnMut(Progress),
     done: Progress,
-    /// The bytes of the segment being looked at.
+    /// The content of the loaded segment.
     bytes: Vec<u8>,
     loaded: Option<usize>,
 }
 
-/// Recovers the log in `directory`; writes only to make a cut final.
+/// Recovers the log in `directory`, without writing to it.
 pub(super) fn recover(
     directory: &Path,
     last_run: PreviousShutdown,
@@ -119,7 +119,7 @@ pub(super) fn recover(
 /// A directory's segments, oldest first, and its spare files with their numbers.
 type Listing = (Vec<Arc<SegmentFile>>, Vec<(u64, PathBuf)>);
 
-/// Whether a log of this kind lies in `directory`.
+/// Whether `directory` contains a segment log.
 pub(in crate::log) fn exists_in(directory: &Path) -> bool {
     let is_segment = |entry: fs::DirEntry| {
         matches!(
@@ -195,7 +195,7 @@ fn open_segment(path: PathBuf, sequence: u64) -> Result<SegmentFile, Fatal> {
 }
 
 impl Walk<'_> {
-    /// Makes segment `at` the one in `bytes`.
+    /// Reads segment `at` into `bytes`.
     fn load(&mut self, at: usize) -> Result<(), Fatal> {
         if self.loaded == Some(at) {
             return Ok(());
@@ -209,7 +209,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Follows the frames from the first segment on as far as they hold.
+    /// Replays the valid frames of all segments, in order.
     fn run(&mut self) -> Result<End, Fatal> {
         let mut end = End {
             at: 0,
@@ -220,7 +220,7 @@ impl Walk<'_> {
         for at in 0..self.segments.len() {
             self.load(at)?;
             let found = self.replay_segment(at)?;
-            // A segment without a frame behind the end is one made ready, or rotated over.
+            // A later segment without frames was preallocated, or skipped by a rotation.
             let has_frames = found.offset > SEGMENT_HEADER_BYTES;
             if at == 0 || has_frames || (found.torn.is_some() && end.torn.is_none()) {
                 end = found;
@@ -231,7 +231,7 @@ impl Walk<'_> {
         Ok(end)
     }
 
-    /// Follows the frames of segment `at`: where they end, and how.
+    /// Replays the frames of segment `at`, and returns where and how they end.
     fn replay_segment(&mut self, at: usize) -> Result<End, Fatal> {
         let segment = self.segments[at].clone();
         let mut offset = SEGMENT_HEADER_BYTES;
@@ -291,7 +291,7 @@ impl Walk<'_> {
         self.bytes[start..end] != [0; 8][..end - start]
     }
 
-    /// The frames behind the end whose headers hold.
+    /// Searches for valid frame headers after `end`.
     fn find_later(&mut self, end: &End) -> Result<Option<TrailingFrames>, Fatal> {
         let finder = Finder::new(&FRAME_MAGIC);
         let after = self.expected.map_or(0, |next| next.saturating_sub(1));
@@ -333,7 +333,7 @@ impl Walk<'_> {
         Ok(trailing)
     }
 
-    /// Decides between the end of the log, a cut, and damage.
+    /// Classifies `end` as the clean end of the log, a tail to truncate, or corruption.
     fn check_end(
         &self,
         end: &End,
@@ -387,11 +387,11 @@ impl Walk<'_> {
         }))
     }
 
-    /// Names the place of a frame that cannot be read.
+    /// Describes the location of an unreadable frame, for an error message.
     fn describe(&self, end: &End, frame: u64, later: Option<LaterFrame>) -> String {
         let (at, offset, ordinal) = match (end.torn, later) {
             (Some((offset, ordinal)), _) => (end.at, offset, ordinal),
-            // The next segment was begun, and not with the frame that is there now.
+            // A later segment has frames, but not at its start: the lost frame was its first.
             (None, Some(later)) if later.at > end.at && later.offset > SEGMENT_HEADER_BYTES => {
                 (later.at, SEGMENT_HEADER_BYTES, 0)
             }
@@ -407,8 +407,8 @@ impl Walk<'_> {
         )
     }
 
-    /// Bytes behind the end, in its segment, up to the last that is not zero. A recycled file's
-    /// cannot be told from stale ones.
+    /// The number of bytes after `end` in its segment, up to the last nonzero one. 0 for a recycled file, whose stale
+    /// bytes look the same.
     fn truncated_bytes(&self, end: &End) -> u64 {
         let segment = &self.segments[end.at];
         if segment.header.recycled {
@@ -425,7 +425,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Refuses a log whose beginning is missing.
+    /// Fails if the start of the log is missing.
     fn check_start(&self) -> Result<(), Fatal> {
         let oldest = self.segments.first().map_or(1, |segment| segment.sequence);
         let hole = match (self.index.start(), self.index.purged()) {
@@ -443,7 +443,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Makes the cut final and sorts the segments by what becomes of them.
+    /// Sorts the segments into live, preallocated, purged and surplus.
     fn finish(
         self,
         end: End,

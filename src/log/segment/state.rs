@@ -1,4 +1,4 @@
-//! The state of an open segment log, and every step of it that needs no waiting.
+//! The state of an open segment log, and its synchronous operations.
 
 use std::collections::VecDeque;
 use std::io;
@@ -38,13 +38,13 @@ fn records_bytes(records: &[Record]) -> u64 {
         .sum()
 }
 
-/// What the writer task is in the middle of.
+/// The writer task's current activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Idle,
-    /// A sync of frames written before: plain appends go on.
+    /// Syncing earlier frames. Appends without fsync may continue.
     Syncing,
-    /// A write that others must queue behind.
+    /// Writing a frame. Other writes must queue.
     Writing,
 }
 
@@ -54,13 +54,13 @@ pub(super) struct State {
     pub(super) memory: LogCache,
     index: Index,
     queue: VecDeque<Batch>,
-    /// Truncations in the queue: until they are written the index may hold records that are gone.
+    /// The number of queued truncations. Until they are written, the index may hold truncated records.
     truncations_queued: usize,
     pub(super) phase: Phase,
     poison: Option<Poison>,
 
     segments: VecDeque<Arc<SegmentFile>>,
-    /// Where the next frame may begin in the last segment.
+    /// The offset of the next frame in the last segment.
     offset: u64,
     ready: Option<Arc<SegmentFile>>,
     preparing: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
@@ -75,7 +75,7 @@ pub(super) struct State {
     index_synced: u64,
     /// The oldest segment that the purge in the frame being written still needs.
     purge_written: Option<u64>,
-    /// The same of the last purge on disk: what lies before may be dropped.
+    /// The oldest segment that the last durable purge still needs. Earlier segments may be dropped.
     purge_durable: u64,
     pub(super) sync_waiters: Vec<SyncWaiter>,
     buffer: AlignedBuffer,
@@ -84,7 +84,7 @@ pub(super) struct State {
     pub(super) throttle: Throttle,
 }
 
-/// How far the log had been written when a sync began.
+/// The end of the written log when a sync started.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SyncPoint {
     frame: u64,
@@ -141,7 +141,7 @@ impl State {
         self.poison.as_ref().map(Poison::error)
     }
 
-    /// Refuses everything from here on; the first reason stays.
+    /// Makes all later operations fail. The first error is retained.
     pub(super) fn set_poison(&mut self, action: &str, error: &io::Error) -> io::Error {
         self.poison
             .get_or_insert_with(|| Poison::new(self.throttle.directory(), action, error))
@@ -152,19 +152,19 @@ impl State {
         self.index_synced
     }
 
-    /// Bytes of all segments in use; of the last one what its frames take.
+    /// The size of all segments in use, counting only the written part of the last one.
     pub(super) fn bytes(&self) -> u64 {
         let full: u64 = self.segments.iter().map(|segment| segment.bytes()).sum();
         full - self.tail().bytes() + self.offset
     }
 
-    /// The segment that takes the next frame. There is one from `open` on.
+    /// The segment that receives the next frame. An open log always has one.
     pub(super) fn tail(&self) -> &Arc<SegmentFile> {
         &self.segments[self.segments.len() - 1]
     }
 
-    /// Queues an operation for the writer task and lets readers see it. A poisoned log gives
-    /// `done` back with the reason.
+    /// Queues an operation for the writer task and makes it visible to readers. If the log is poisoned, returns `done`
+    /// with the error.
     pub(super) fn queue(
         &mut self,
         operation: Operation,
@@ -190,12 +190,12 @@ impl State {
         None
     }
 
-    /// Where the next frame goes in the last segment.
+    /// The offset of the next frame in the last segment.
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// What the next frame takes from the queue, with its bytes: as much as the soft bound allows.
+    /// Dequeues the batches of the next frame, up to the soft size limit. Also returns the frame's size.
     pub(super) fn take_batches(&mut self) -> (Vec<Batch>, u64) {
         let header_bytes = FRAME_HEADER_BYTES as u64;
         let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
@@ -204,7 +204,7 @@ impl State {
         (batches, header_bytes + bytes)
     }
 
-    /// Takes back a turn that has to wait. Returns whether a purge has overtaken it.
+    /// Requeues batches that must wait. Returns whether a purge was moved ahead of them.
     pub(super) fn requeue(&mut self, batches: Vec<Batch>) -> bool {
         self.truncations_queued += queue::truncations(&batches);
         queue::requeue(&mut self.queue, batches)
@@ -219,7 +219,7 @@ impl State {
         std::mem::take(&mut self.queue)
     }
 
-    /// Whether `records`, none of which asks for a sync, can be written at once.
+    /// Whether `records`, none of which needs an fsync, can be written immediately.
     pub(super) fn can_write_inline(
         &mut self,
         records: &[Record],
@@ -238,7 +238,7 @@ impl State {
         fits && self.allocate(bytes, Priority::Data).is_ok()
     }
 
-    /// Writes `records` through the page cache. The caller has asked `can_write_inline`.
+    /// Writes `records` through the page cache. The caller must have checked `can_write_inline`.
     pub(super) fn write_inline(&mut self, records: &[Record]) -> io::Result<()> {
         let result = self.write_records_inline(records);
         match result {
@@ -277,8 +277,7 @@ impl State {
         encoder.finish(self.frame_next, self.frame_synced)
     }
 
-    /// Encodes a turn as the next frame and takes it into the index. The buffer must have come
-    /// from [`State::take_buffer`].
+    /// Encodes `batches` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
     pub(super) fn encode_batches(&mut self, buffer: &mut AlignedBuffer, batches: &[Batch]) {
         let tail = self.tail().clone();
         let mut encoder = FrameEncoder::new(buffer, tail.seed, self.offset);
@@ -303,7 +302,7 @@ impl State {
                         oldest_segment,
                         last: last.unwrap_or(*through),
                     };
-                    // Into the index first: what is still needed depends on it.
+                    // Update the index first: it determines the oldest segment still needed.
                     let _ = self.index.apply(&change(0), tail.sequence, 0);
                     let oldest = self.index.oldest_segment().unwrap_or(tail.sequence);
                     encoder.push(change(oldest));
@@ -359,8 +358,8 @@ impl State {
         !self.unsynced.is_empty()
     }
 
-    /// Begins a sync: the segments to sync, and the point that will then be durable. The next
-    /// frame begins on a fresh block, so that a synced one is never written again.
+    /// Starts a sync. Returns the segments to sync and the point that will then be durable. The next frame starts on a
+    /// new block, so that a synced block is never rewritten.
     pub(super) fn start_sync(&mut self) -> (Vec<Arc<SegmentFile>>, SyncPoint) {
         self.align();
         (std::mem::take(&mut self.unsynced), self.sync_point())
@@ -377,13 +376,13 @@ impl State {
         }
     }
 
-    /// Everything up to `sync_point` is on disk.
+    /// Records that the log is durable up to `sync_point`.
     pub(super) fn finish_sync(&mut self, point: SyncPoint) {
         self.frame_synced = self.frame_synced.max(point.frame);
         self.index_synced = self.index_synced.max(point.index);
     }
 
-    /// Everything up to the frame just written is on disk, purges included.
+    /// Records that the log is durable through the frame just written, including purges.
     pub(super) fn finish_durable(&mut self) {
         self.durable_frames += 1;
         self.finish_sync(self.sync_point());
@@ -395,14 +394,14 @@ impl State {
     pub(super) fn request_sync(&mut self) -> oneshot::Receiver<io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
         match self.poison() {
-            // The receiver is in hand: sending cannot fail.
+            // The receiver is still alive, so the send cannot fail.
             Some(error) => drop(sender.send(Err(error))),
             None => self.sync_waiters.push(sender),
         }
         receiver
     }
 
-    /// Lets go of old records in memory that can be read from disk.
+    /// Evicts old records from memory once they can be read from disk.
     pub(super) fn evict(&mut self) {
         if self.truncations_queued == 0
             && let Some(last) = self.index.last()
@@ -411,7 +410,7 @@ impl State {
         }
     }
 
-    /// Sequence number and offset of a record on disk, and its file.
+    /// Returns the segment and offset of a record on disk.
     pub(super) fn locate(&self, index: u64) -> Option<(Arc<SegmentFile>, u64)> {
         let (sequence, offset) = self.index.locate(index)?;
         let first = self.segments.front()?.sequence;
@@ -419,7 +418,7 @@ impl State {
         Some((self.segments.get(at)?.clone(), offset))
     }
 
-    /// Takes the segments out that no live record needs, oldest first.
+    /// Removes and returns the segments that hold no live record, oldest first.
     pub(super) fn detach_purged(&mut self) -> Vec<Arc<SegmentFile>> {
         let mut dropped = Vec::new();
         while self.segments.len() > 1
@@ -433,8 +432,7 @@ impl State {
         dropped
     }
 
-    /// Whether a frame of `bytes` goes into the last segment. One that no segment could take goes
-    /// where it is and makes the file longer.
+    /// Whether a frame of `bytes` fits in the last segment. A frame too large for any segment extends the current file.
     pub(super) fn fits_in_tail(&self, bytes: u64) -> bool {
         let tail = self.tail();
         let end = self.offset.next_multiple_of(BLOCK_BYTES as u64)
@@ -443,7 +441,7 @@ impl State {
             || (bytes > tail.capacity() && end <= OFFSET_MAX && self.tail_has_space())
     }
 
-    /// Allocates the blocks for a frame that makes the last segment longer. Others have theirs already.
+    /// Allocates blocks for a frame that extends the last segment. Other frames use preallocated blocks.
     pub(super) fn allocate(&self, bytes: u64, priority: Priority) -> io::Result<()> {
         let (tail, block) = (self.tail(), BLOCK_BYTES as u64);
         let end = self.offset.next_multiple_of(block) + bytes.next_multiple_of(block);
@@ -453,13 +451,12 @@ impl State {
         }
     }
 
-    /// Whether the last segment is at its beginning or is a whole one; a short file (cut by
-    /// someone) is left as soon as it is full.
+    /// Whether the last segment has unused bytes. A full file, even an externally truncated one, is not extended.
     fn tail_has_space(&self) -> bool {
         self.offset < self.tail().bytes()
     }
 
-    /// Asks for the next segment once the last one is half full.
+    /// Requests the next segment once the last one is half full.
     pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
         if let Some(receiver) = &mut self.preparing {
             match receiver.try_recv() {
@@ -478,8 +475,8 @@ impl State {
         }
     }
 
-    /// How the next segment is made, going by the last one's frames. Zeros double the bytes that the disk takes, and
-    /// save a journal commit for each durable frame.
+    /// Chooses how to preallocate the next segment from the last one's sync rate. Zero-filling doubles the bytes
+    /// written, but saves a journal commit for each durable frame.
     fn fill(&self) -> Fill {
         match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.offset {
             true => Fill::Zeros,
@@ -487,7 +484,7 @@ impl State {
         }
     }
 
-    /// The answer to wait for before rotating, with the request made if need be.
+    /// Returns the receiver for the next segment, requesting the segment if necessary.
     pub(super) fn take_preparing(
         &mut self,
         preallocator: &Preallocator,
@@ -502,7 +499,7 @@ impl State {
         self.ready = Some(segment);
     }
 
-    /// Goes over to the next segment if it is ready.
+    /// Rotates to the next segment if it is ready.
     pub(super) fn rotate_to_ready(&mut self) -> bool {
         let Some(next) = self.ready.take() else {
             return false;
@@ -537,8 +534,8 @@ impl State {
     }
 }
 
-/// Puts a change into the frame and the index. The order of appends was checked when they came,
-/// so the index cannot refuse.
+/// Adds a change to the frame and the index. Append order was validated on arrival, so the index cannot reject the
+/// change.
 fn push<'a>(
     encoder: &mut FrameEncoder<'_, 'a>,
     index: &mut Index,

@@ -1,4 +1,4 @@
-//! The byte-level kit: cuts, flips, stale frames, missing files, machine crashes.
+//! Recovery tests: torn tails, bit flips, stale frames, missing files and machine crashes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn open(directory: &Path) -> Opened {
     open_quietly(directory, Backend::Segment, small())
 }
 
-/// Opens as if the machine had been started anew.
+/// Opens the log with a different boot id.
 fn open_after_reboot(directory: &Path) -> Opened {
     let options = Options {
         boot_id: Some("another boot".to_owned()),
@@ -63,7 +63,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A copy of `directory` with the segment `path` put through `change`.
+/// Copies `directory` and applies `change` to the copy of segment `path`.
 fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Scratch {
     let target = Scratch::new("changed");
     copy(directory, &target);
@@ -74,7 +74,7 @@ fn modified_copy(directory: &Path, path: &Path, change: impl FnOnce(&mut Vec<u8>
     target
 }
 
-/// Writes `count` records, one frame each, and drops the log without a clean stop.
+/// Writes `count` records, one frame each, and drops the log without a clean shutdown.
 async fn write_and_kill(directory: &Path, count: u64, sync: impl Fn(u64) -> bool) {
     let (log, _) = open(directory).expect("open");
     for index in 1..=count {
@@ -120,7 +120,7 @@ fn a_tail_torn_at_any_byte_keeps_all_earlier_records() {
                 });
                 let (log, recovery) = open(&target).expect("a torn tail opens");
                 let intact = frames.iter().filter(|(at, bytes, _)| at + bytes <= cut);
-                // Zeros may stand for the zeros that were there.
+                // Zeroing bytes that were already zero leaves the frame intact.
                 let lost = 6 - recovery.records;
                 assert!(recovery.records >= intact.count() as u64, "cut at {cut}");
                 assert!(lost <= 2);
@@ -173,7 +173,7 @@ fn a_bit_flip_mid_log_fails_open_and_reports_the_frame() {
                     let good = format!("the last valid record is index {}", number - 1);
                     assert!(number == 1 || message.contains(&good), "{message}");
                     if sync {
-                        // A durable frame is damaged whatever boot it is.
+                        // A corrupt durable frame is an error even after a reboot.
                         expect_corrupt(open_after_reboot(&target));
                     }
                 }
@@ -211,7 +211,7 @@ fn after_a_reboot_a_torn_unsynced_tail_is_truncated_and_reported() {
         assert_eq!(recovery.records, 14);
         assert!(recovery.acknowledged_may_be_lost);
         assert!(recovery.truncated.expect("a cut").machine_crash);
-        // The frames that were cut must not come back behind new ones.
+        // The truncated frames must not reappear after new ones.
         append_all(&*log, vec![record(2, 15, b"new", false)]).await;
         kill(log).await;
         let (log, recovery) = open_after_reboot(&target).expect("opens");

@@ -1,5 +1,5 @@
-//! The task that writes what cannot be written at once: durable frames, syncs, and whatever queued
-//! behind them. One turn of its loop is one frame.
+//! The writer task: handles durable frames, syncs and the writes queued after them. Each iteration writes at most one
+//! frame.
 
 use std::io;
 use std::rc::{Rc, Weak};
@@ -34,7 +34,7 @@ pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
 }
 
 impl Shared {
-    /// Does one piece of work; `false` when there was none.
+    /// Performs one write or sync. Returns `false` if there was no work.
     async fn step(&self) -> bool {
         if self.state.borrow().poison().is_some() {
             self.fail_all();
@@ -51,7 +51,7 @@ impl Shared {
         false
     }
 
-    /// Tells everybody who waits that the log is poisoned.
+    /// Fails all queued batches and sync waiters with the poison error.
     fn fail_all(&self) {
         let (queue, waiters, error) = {
             let mut state = self.state.borrow_mut();
@@ -63,12 +63,12 @@ impl Shared {
             (batch.done)(Err(clone_error(&error)));
         }
         for waiter in waiters {
-            // Whoever stopped waiting needs no answer.
+            // The waiter may have been dropped.
             let _ = waiter.send(Err(clone_error(&error)));
         }
     }
 
-    /// Writes the next frame from the queue and tells its batches.
+    /// Writes the next frame from the queue and completes its batches.
     async fn write_next(&self) {
         let (mut batches, bytes) = {
             let mut state = self.state.borrow_mut();
@@ -78,7 +78,7 @@ impl Shared {
         let priority = queue::priority(&batches);
         let result = match self.reserve_space(bytes, priority).await {
             Ok(None) => self.write_frame(&batches, bytes).await,
-            // After an error the turn is refused with the rest of the queue.
+            // On an error, these batches fail with the rest of the queue.
             Ok(Some(shortage)) => {
                 self.requeue_and_wait(std::mem::take(&mut batches), shortage)
                     .await
@@ -131,7 +131,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Writes an encoded frame straight to the disk. Nothing unsynced lies before it.
+    /// Writes an encoded frame with direct I/O. All earlier frames must be synced.
     async fn write_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
         let (segment, offset, faults) = {
             let state = self.state.borrow();
@@ -159,7 +159,7 @@ impl Shared {
                 format!("only {written} of {bytes} bytes were written"),
             ));
         }
-        // The seam is the same whatever the disk needs.
+        // Inject sync faults even if the write needs no separate fsync.
         fault::check(&faults, Access::Sync)?;
         if !write_syncs && !is_blocking {
             file::fdatasync(fd).await?;
@@ -172,7 +172,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Writes an encoded frame through the page cache; a large one off the executor.
+    /// Writes an encoded frame through the page cache. Large frames are written off the executor.
     async fn write_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
         if !large {
             let mut state = self.state.borrow_mut();
@@ -199,8 +199,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Makes room for a frame of `bytes` after the last one, waiting for a new segment if need be, or returns what
-    /// is lacking. Nothing of the frame is written before, so a shortage does the log no harm.
+    /// Reserves space for a frame of `bytes`, waiting for a new segment if necessary, or returns the shortage. No part
+    /// of the frame has been written yet, so a shortage leaves the log intact.
     async fn reserve_space(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
         if bytes > OFFSET_MAX - 2 * SEGMENT_HEADER_BYTES {
             return Err(io::Error::new(
@@ -214,7 +214,7 @@ impl Shared {
         let rotated = self.rotate_for(bytes).await;
         let mut state = self.state.borrow_mut();
         let allocated = match rotated {
-            // Without a new segment, these small frames make the last one longer.
+            // If no segment can be created, control and purge frames extend the last one.
             Err(error) if priority == Priority::Data || !disk::is_shortage(&error) => Err(error),
             _ => state.allocate(bytes, priority),
         };
@@ -228,7 +228,7 @@ impl Shared {
         Ok(None)
     }
 
-    /// Moves on to the next segment unless the last one takes a frame of `bytes`.
+    /// Rotates to the next segment unless a frame of `bytes` fits in the last one.
     async fn rotate_for(&self, bytes: u64) -> io::Result<()> {
         loop {
             let receiver = {
@@ -246,7 +246,7 @@ impl Shared {
         }
     }
 
-    /// Puts `batches` back into the queue, and waits until the next attempt is due.
+    /// Requeues `batches` and sleeps until the next attempt.
     async fn requeue_and_wait(&self, batches: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
         let (delay, (segments, point)) = {
             let mut state = self.state.borrow_mut();
@@ -257,14 +257,14 @@ impl Shared {
             }
             (delay, state.start_sync())
         };
-        // What was written before reaches the disk as promised.
+        // Sync earlier writes now, so that the wait does not delay their durability.
         self.sync_segments(&segments).await?;
         self.state.borrow_mut().finish_sync(point);
         rt::sleep(delay).await;
         Ok(())
     }
 
-    /// Makes what was written before durable, for those who asked; plain appends go on meanwhile.
+    /// Syncs earlier writes for the sync waiters. Appends without fsync continue meanwhile.
     async fn sync_for_waiters(&self) {
         let (segments, point, waiters) = {
             let mut state = self.state.borrow_mut();
@@ -286,7 +286,7 @@ impl Shared {
             }
         };
         for waiter in waiters {
-            // Whoever stopped waiting needs no answer.
+            // The waiter may have been dropped.
             let _ = waiter.send(match &result {
                 Ok(()) => Ok(()),
                 Err(error) => Err(clone_error(error)),
@@ -309,7 +309,7 @@ impl Shared {
     }
 }
 
-/// `io::Error` cannot be cloned: the same kind and text.
+/// Copies the kind and message, since `io::Error` is not `Clone`.
 fn clone_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }

@@ -1,4 +1,4 @@
-//! JSON to values.
+//! `cjson.decode`: parses JSON into Lua values.
 
 use crate::lua::buffer::Buffer;
 use crate::lua::ffi::Lua;
@@ -6,7 +6,7 @@ use crate::lua::{budget, number};
 
 use super::options;
 
-/// Levels that fit the thread's stack, whatever a script says.
+/// The nesting depth that fits the thread's stack. It caps `decode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
@@ -17,7 +17,7 @@ pub extern "C-unwind" fn decode(lua: Lua) -> i32 {
     if text.len() >= 2 && text[..2].contains(&0) {
         lua.fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    // A byte takes some 5 ns.
+    // About 5 ns per byte.
     budget::spend(text.len() as u64);
     let options = options(lua);
     let mut decoder = Decoder {
@@ -45,7 +45,7 @@ enum Kind {
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    /// Its value is on the stack.
+    /// The string has been pushed onto the stack.
     String,
     Number(f64),
     Boolean(bool),
@@ -64,13 +64,13 @@ struct Token {
 
 struct Decoder<'t> {
     lua: Lua,
-    /// Behind it there is a zero.
+    /// Followed by a NUL, like every Lua string.
     text: &'t [u8],
     at: usize,
     depth: i32,
     depth_max: i32,
     invalid: bool,
-    /// A string with escapes.
+    /// The buffer for unescaping strings.
     scratch: Buffer,
 }
 
@@ -134,7 +134,7 @@ impl Decoder<'_> {
         Token { kind, at }
     }
 
-    /// Whether here is a number that JSON does not have: `+1`, `01`, `0x1`, `inf`, `nan`.
+    /// Whether the input continues with a number that is invalid in JSON: `+1`, `01`, `0x1`, `inf`, `nan`.
     fn is_invalid_number(&self) -> bool {
         if self.byte(self.at) == b'+' {
             return true;
@@ -218,7 +218,7 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    /// What `\uXXXX`, or two of them, stand for, and their length.
+    /// Decodes `\uXXXX` or a surrogate pair. Returns the code point and the length of the escape.
     fn code_point(&self) -> Option<(u32, usize)> {
         let hex = |from: usize| {
             let digits = self.text.get(from..from + 4)?;
@@ -237,7 +237,7 @@ impl Decoder<'_> {
         Some((0x10000 + ((high & 0x3FF) << 10 | low & 0x3FF), 12))
     }
 
-    /// Puts the value on the stack that begins with this token.
+    /// Parses the value that starts with this token and pushes it.
     fn value(&mut self, token: Token) {
         let lua = self.lua;
         match token.kind {

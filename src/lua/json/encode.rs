@@ -1,4 +1,4 @@
-//! Values to JSON.
+//! `cjson.encode`: serializes Lua values as JSON.
 
 use crate::lua::buffer::Buffer;
 use crate::lua::ffi::{Kind, Lua};
@@ -6,7 +6,7 @@ use crate::lua::number;
 
 use super::{Invalid, Options, options};
 
-/// Levels that fit the thread's stack, whatever a script says.
+/// The nesting depth that fits the thread's stack. It caps `encode_max_depth`.
 const DEPTH_MAX: i32 = 2000;
 
 pub extern "C-unwind" fn encode(lua: Lua) -> i32 {
@@ -80,7 +80,7 @@ impl Encoder {
         }
     }
 
-    /// The length of the table on top of the stack, if all its keys are those of an array.
+    /// The length of the table on top of the stack, or -1 if it must be encoded as an object.
     fn array_length(&self) -> i32 {
         let lua = self.lua;
         let (mut items, mut max) = (0i32, 0i32);

@@ -1,6 +1,6 @@
-//! `cjson`, with the options and the texts of lua-cjson 2.1 as Redis has it.
+//! `cjson`, with the options and error messages of Redis' lua-cjson 2.1.
 //!
-//! An option that a script sets holds until it ends, not for the scripts behind it.
+//! An option that a script sets lasts only until that script ends.
 
 mod decode;
 mod encode;
@@ -9,23 +9,23 @@ use std::ffi::CStr;
 
 use super::ffi::{Function, Kind, Lua, upvalue_index};
 
-/// Options. They lie in Lua's memory, as what all functions of one table have for their own.
+/// The options of one `cjson` table. They are a userdata that its functions share as an upvalue.
 #[repr(C)]
 #[derive(Clone, Copy)]
 struct Options {
-    /// Whether an array with few items becomes an object, and from when on it is one: with more than
-    /// `sparse_ratio` places for each item, and more than `sparse_safe` in all.
+    /// Whether a sparse array is encoded as an object. An array is sparse if its highest index exceeds both
+    /// `sparse_ratio` times its item count and `sparse_safe`.
     sparse_convert: bool,
     sparse_ratio: i32,
     sparse_safe: i32,
     encode_depth: i32,
     decode_depth: i32,
-    /// Digits of a number.
+    /// Significant digits of an encoded number.
     precision: i32,
     keep_buffer: bool,
-    /// What becomes of infinity and NaN: an error, their names, or null.
+    /// How infinity and NaN are encoded: as an error, by name, or as null.
     encode_invalid: Invalid,
-    /// Whether such names and hexadecimal numbers are read.
+    /// Whether the decoder accepts `inf`, `nan` and hexadecimal numbers.
     decode_invalid: bool,
 }
 
@@ -67,7 +67,7 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
     lua.new_table(0, 0);
     let table = lua.top();
     let options = lua.new_bytes(size_of::<Options>()).cast::<Options>();
-    // SAFETY: Lua has given so many bytes, for any type.
+    // SAFETY: Lua allocated a block of this size, aligned for any type.
     unsafe { options.write(DEFAULTS) };
     for (name, function) in FUNCTIONS {
         lua.push_bytes(name.as_bytes());
@@ -85,13 +85,13 @@ pub extern "C-unwind" fn new(lua: Lua) -> i32 {
     1
 }
 
-/// The options of the function that runs.
+/// The options of the running `cjson` function.
 fn options<'l>(lua: Lua) -> &'l mut Options {
-    // SAFETY: each function of the table has the options as its first value, and none keeps this.
+    // SAFETY: every function of the table has the options as its first upvalue, and none keeps the reference.
     unsafe { &mut *lua.pointer(upvalue_index(1)).cast_mut().cast() }
 }
 
-/// Fills up the arguments with nil. More than these are an error.
+/// Pads the arguments with nil up to `max`. More arguments are an error.
 fn pad_arguments(lua: Lua, max: i32) {
     if lua.top() > max {
         lua.fail_argument(max + 1, c"found too many arguments");
@@ -99,7 +99,7 @@ fn pad_arguments(lua: Lua, max: i32) {
     lua.set_top(max);
 }
 
-/// Sets a whole number if there is an argument, and puts the number on the stack.
+/// Sets an integer option if the argument is given, and pushes its value.
 fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, message: &CStr) {
     if lua.kind(index) != Kind::Nil {
         let value = lua.check_integer(index);
@@ -111,7 +111,7 @@ fn set_number(lua: Lua, index: i32, number: &mut i32, min: i32, max: i32, messag
     lua.push_number((*number).into());
 }
 
-/// Sets a switch if there is an argument, and puts it on the stack.
+/// Sets a boolean option if the argument is given, and pushes its value.
 fn set_switch(lua: Lua, index: i32, switch: &mut bool) {
     match lua.kind(index) {
         Kind::Nil => {}

@@ -4,8 +4,8 @@ use std::thread;
 
 use super::*;
 
-/// Things that differ from run to run in a usual Lua: the addresses of tables, the order of keys that
-/// are tables or functions, random numbers, used memory, and how far it goes.
+/// Reports values that vary between runs in stock Lua: table addresses, the order of table and function keys, random
+/// numbers and memory usage.
 const PROBE: &str = "
     local t, found = {}, {tostring({}), tostring(print_or_nil == nil), collectgarbage('count') .. ''}
     for i = 1, 20 do t[{}] = i t[function() end] = -i t['k' .. i] = i * 100 end
@@ -31,7 +31,7 @@ fn results_do_not_depend_on_earlier_scripts() {
     eval("pcall(string.rep, 'x', 1e8)");
     eval("pcall(string.rep, 'x', 1e10)");
     assert_eq!(run_probe(), first);
-    // Where it is not compiled anew, neither.
+    // The result is also the same after many other scripts have passed through the image cache.
     for at in 0..2000 {
         eval(&format!("return {at}"));
     }
@@ -80,7 +80,7 @@ fn scripts_run_in_parallel_with_equal_results() {
     assert_eq!(server.0, Some(run_probe()));
 }
 
-/// In a process of its own, where the system places everything elsewhere.
+/// Each child process has a different address space layout.
 #[test]
 fn results_do_not_depend_on_the_process() {
     if is_child() {
@@ -96,7 +96,7 @@ fn results_do_not_depend_on_the_process() {
 
 #[test]
 fn limits_stop_a_script_at_the_same_point() {
-    // How far it gets is told by what it asked for.
+    // The number of calls measures how far the script got.
     let calls_made = |limits| {
         let mut server = MockServer {
             limits,

@@ -1,7 +1,7 @@
-//! Scripts and their replies, in `golden/`: a line `> script`, and below it the reply as it is sent, with
-//! `|` for line ends. They are Redis' replies: whoever changes one asks a `redis-server` first.
+//! Golden tests in `golden/`: a line `> script`, followed by its encoded reply with `|` for line ends. The replies are
+//! Redis', so check against a `redis-server` before changing one.
 //!
-//! `GOLDEN_UPDATE=1 cargo test golden` writes them anew.
+//! `GOLDEN_UPDATE=1 cargo test golden` regenerates them.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -1,11 +1,11 @@
-//! One-liners that would hang or kill a server, and so all replicas, again at each start. None has an
-//! end of its own: that these tests end is what they show.
+//! Scripts that would hang or crash an unprotected server, and so every replica, again on each replay. Most never end
+//! by themselves, so these tests pass by terminating.
 
 use std::thread;
 
 use super::*;
 
-/// Far below the defaults: what stops at these stops at any limits.
+/// Far below the defaults. A script that these limits stop is stopped by any limits.
 const LIMITS: Limits = Limits {
     version: Version::V2,
     work: 20_000_000,
@@ -141,7 +141,7 @@ fn loops_over_long_strings_are_stopped() {
     assert_stopped("while true do pcall(loadstring('error()', ('x'):rep(5e6))) end");
 }
 
-/// Up to 8000 values at a time go through a call, and up to 100 tables stand behind one.
+/// A call can pass up to 8000 values, and a metatable chain can have up to 100 tables.
 #[test]
 fn loops_of_expensive_instructions_are_stopped() {
     let many = "local t = {} for i = 1, 7900 do t[i] = 65 end local function f() end";
@@ -195,7 +195,7 @@ fn pathological_tables_are_stopped() {
     assert_stopped(
         "local t = {} for i = 1, 1e6 do t[i] = 1 end for i = 1, 1e6 do t[i] = nil end while true do next(t) end",
     );
-    // The two halves of such a number have the same sum, and by that Lua finds its place.
+    // Lua hashes a number by the sum of its two halves, and these keys are meant to collide.
     assert_stopped(
         "local t = {}
          local function key(i) return (2^52 + i) * 2^i end
@@ -203,7 +203,7 @@ fn pathological_tables_are_stopped() {
          while true do for i = 0, 900 do local x = t[key(i)] end end",
     );
     assert_stopped("local t, p = {}, ('x'):rep(1000) for i = 1, 3e5 do t[i] = p .. i .. p end");
-    // The length of such a table is looked for one by one.
+    // The length of this table needs a linear search.
     assert_stopped(
         "local t = {} for i = 1, 2^20 do t[i] = 1 end
          for k = 0, 10 do t[(2^20 + 1) * 2^k] = 1 end
@@ -217,7 +217,7 @@ fn loops_of_expensive_errors_are_stopped() {
         "local function f(n) if n == 0 then while true do pcall(error, 'x', 1e9) end end return 1 + f(n - 1) end
          f(15000)",
     );
-    // What `x` is, is looked for from the beginning of the function.
+    // To name `x` in the message, Lua scans the function from its start.
     assert_stopped(
         "local s = 'local x ' for i = 1, 20000 do s = s .. ' do local a' .. i .. ' end' end
          local f = loadstring(s .. ' x.y = 1') while true do pcall(f) end",
@@ -244,7 +244,7 @@ fn compilation_is_bounded() {
     for (version, limit) in [(Version::V1, " 1048576 "), (Version::V2, " 16777216 ")] {
         assert!(check(&long, version).unwrap_err().0.contains(limit));
     }
-    // Names are looked for in each function around them.
+    // Each name is looked up in every enclosing function.
     let locals = |depth: i32| {
         let names: Vec<String> = (0..190).map(|name| format!("v{depth}_{name}")).collect();
         format!("local {} = 1 return function() ", names.join(","))
@@ -254,7 +254,7 @@ fn compilation_is_bounded() {
     assert_eq!(check(script.as_bytes(), Version::V1), Err(errors::WORK));
 }
 
-/// Compiled code can do anything, so none is taken.
+/// Bytecode could escape the sandbox.
 #[test]
 fn bytecode_is_rejected() {
     assert_eq!(eval_limited("return tostring(string.dump)"), "$3|nil|");
@@ -271,7 +271,7 @@ fn bytecode_is_rejected() {
     );
 }
 
-/// On a thread with less room than the cores' have.
+/// Runs on a thread with a smaller stack than a core's.
 #[test]
 fn deep_recursion_fails_without_crashing() {
     let work = || {
@@ -317,11 +317,11 @@ fn memory_limit_stops_a_script() {
     assert_stopped("local t = {} while true do t[#t + 1] = {} end");
     assert_stopped("local t = {} while true do t[#t + 1] = coroutine.create(function() end) end");
     assert_stopped("local s = 'x' while true do s = s .. s end");
-    // Nothing goes on behind that.
+    // `pcall` cannot catch running out of memory.
     assert_stopped("pcall(string.rep, 'x', 1e9) return 1");
     assert_stopped("return select(2, pcall(string.rep, 'x', 1e9))");
     assert_stopped("local t = {} local s = ('x'):rep(1e6) while true do t[#t + 1] = s .. #t end");
-    // And the next script has all of it again.
+    // The next script has the full limit again.
     assert_eq!(eval_limited("return #('x'):rep(3e7)"), ":30000000|");
 }
 
@@ -351,12 +351,12 @@ fn keys_and_arguments_count_towards_the_memory_limit() {
         keys: &keys,
         ..server.input()
     };
-    // All are one string, so that only the table has a size.
+    // All keys are one interned string, so only the table takes memory.
     assert_eq!(
         run("keys", b"return #KEYS", &input, &mut server),
         Reply::Int(1_000_000)
     );
-    // Lua tells long strings apart by some of their bytes.
+    // Vary all bytes, since stock Lua hashes only a sample of a long string.
     let mixed = |at: u64| format!("{:016x}", at.wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let different: Vec<Vec<u8>> = (0..100_000).map(|at| mixed(at).repeat(50).into()).collect();
     let keys: Vec<&[u8]> = different.iter().map(Vec::as_slice).collect();
@@ -417,7 +417,7 @@ fn an_unprotected_error_fails_only_the_script() {
     assert_eq!(eval("return 1"), ":1|");
 }
 
-/// Whoever embeds this may have something where Lua's memory is to be.
+/// An embedding application may already have a mapping at the arena's address.
 #[test]
 fn scripts_fail_if_the_arena_address_is_taken() {
     if !is_child() {
@@ -431,7 +431,7 @@ fn scripts_fail_if_the_arena_address_is_taken() {
     }
     let address = std::ptr::without_provenance_mut(arena::BASE + (1 << 20));
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: a new page, which nobody uses.
+    // SAFETY: maps a new page without replacing any mapping.
     let page = unsafe { libc::mmap(address, 4096, libc::PROT_READ, flags, -1, 0) };
     assert_eq!(page, address);
     println!("found {}", eval("return 1"));

@@ -1,4 +1,4 @@
-//! Libraries of functions. All texts are Redis' own.
+//! Tests of function libraries. The expected error messages are Redis'.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Scripts, and what they must not do.
+//! Tests of the Lua engine, and their mock server.
 
 mod determinism;
 mod golden;
@@ -11,7 +11,7 @@ use crate::resp::{Args, Error, Protocol, Reply, encode};
 
 use super::*;
 
-/// A server that answers what a test needs, and remembers what it was asked.
+/// A server with canned replies that records its calls.
 #[derive(Default)]
 pub struct MockServer {
     pub calls: Vec<String>,
@@ -38,7 +38,7 @@ impl Server for MockServer {
                 &mut MockServer::default(),
             ),
             b"echo" => Reply::bulk_owned(args.get(1)),
-            // A reply as it would be sent.
+            // An already encoded reply.
             b"raw" => Reply::Raw(text(1).replace("\\r\\n", "\r\n").into_bytes().into()),
             b"double" => Reply::Double(1.5),
             b"map" => Reply::Map(vec![Reply::bulk_owned("a"), Reply::Int(1)]),
@@ -80,7 +80,7 @@ impl MockServer {
         }
     }
 
-    /// Runs a script, and answers its reply as it is sent.
+    /// Runs a script and returns its encoded reply.
     pub fn eval(&mut self, script: &[u8]) -> Vec<u8> {
         let reply = run(&sha1(script), script, &self.input(), self);
         let mut bytes = Vec::new();
@@ -94,8 +94,7 @@ fn sha1(script: &[u8]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Runs the test `name` of this program in a process of its own, which finds that out from
-/// [`is_child`], and answers what it prints behind `found `.
+/// Runs the test `name` in a child process, where [`is_child`] is true, and returns what it prints after `found `.
 fn run_in_child(name: &str) -> String {
     let executable = std::env::current_exe().unwrap();
     let child = std::process::Command::new(executable)
@@ -113,7 +112,7 @@ fn is_child() -> bool {
     std::env::var_os(CHILD).is_some()
 }
 
-/// What a script answers, line ends as `|`.
+/// A script's encoded reply, with `|` for line ends.
 pub fn eval(script: &str) -> String {
     let reply = MockServer::default().eval(script.as_bytes());
     String::from_utf8_lossy(&reply).replace("\r\n", "|")

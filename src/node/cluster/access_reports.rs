@@ -1,10 +1,10 @@
-//! Reads of followers' clients, told to the leader: it chooses which keys are to make room.
+//! Followers report their clients' reads to the leader, which chooses the keys to evict by LRU or LFU.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
-//! | 13 touched | `__touch` commands, as `command::mutation` lays them out | 0 |
+//! | 13 access report | `__touch` commands, as `command::mutation` lays them out | 0 |
 //!
-//! It is a sample, ten times a second at most, and nobody waits for it: one that is lost is missed by nobody.
+//! Reports are best-effort samples, sent at most ten times a second. A lost one is not resent.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,24 +19,24 @@ use super::rpc::Rpc;
 
 pub const ACCESS_REPORT: u8 = 13;
 
-/// What is on its way, in both directions; on the Raft core.
+/// The state of outgoing and incoming reports. Lives on the Raft core.
 #[derive(Default)]
 pub struct AccessReports {
-    /// The leader has not answered the last call.
+    /// The leader has not responded to the last report yet.
     is_in_flight: Cell<bool>,
-    /// What followers told, for the main task.
+    /// Reports from followers, queued for the main task.
     received: RefCell<Vec<Bytes>>,
 }
 
 impl AccessReports {
-    /// What followers told since the last call.
+    /// Takes the reports received since the last call.
     pub fn take(&self) -> Vec<Bytes> {
         self.received.take()
     }
 }
 
 impl Rpc {
-    /// Tells the leader what clients of this node have read, unless it is still at the last call.
+    /// Reports local reads to the leader, unless the previous report is still in flight.
     pub fn report_accesses(self: &Rc<Self>, commands: &[u8]) {
         let leader = self
             .group
@@ -50,13 +50,13 @@ impl Rpc {
         self.access_reports.is_in_flight.set(true);
         let rpc = self.clone();
         rt::spawn(async move {
-            // Whatever became of it: the next ones are newer.
+            // Ignore a failure: the next report supersedes this one.
             let _ = rpc.transport.call(&leader, request.freeze()).await;
             rpc.access_reports.is_in_flight.set(false);
         });
     }
 
-    /// Takes what a follower tells.
+    /// Queues a follower's report, or drops it if the queue is full.
     pub(super) fn handle_access_report(&self, commands: Bytes) -> Bytes {
         let mut received = self.access_reports.received.borrow_mut();
         if received.len() < READ_REPORTS_QUEUED_MAX {

@@ -31,61 +31,61 @@ use crate::rt::{self, net};
 
 use super::rpc;
 
-/// How many copies there are to be.
+/// The acknowledgements that a waiter requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckRequirement {
-    /// Every voter has it on disk.
+    /// Every voter has the entry on disk.
     AllVoters,
-    /// So many members beside the leader have it.
+    /// This many members other than the leader have the entry.
     Others(u8),
 }
 
-/// What is waited for: copies of everything up to an index.
+/// A log index, and the acknowledgements required for all entries up to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AckTarget {
     pub index: u64,
     pub required: AckRequirement,
 }
 
-/// What `WAIT` or `WAITAOF` wait for.
+/// The state of a pending `WAIT` or `WAITAOF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaWait {
-    /// The connection's last write.
+    /// Log index of the connection's last write.
     pub index: u64,
-    /// So many other nodes are to have it.
+    /// Number of other nodes that must have the write.
     pub replicas: u8,
-    /// `WAITAOF`: on their disks, and on this node's.
+    /// `WAITAOF`: the write must be on their disks and on the local one.
     pub on_disk: bool,
-    /// The timeout, on the steady clock.
+    /// On the steady clock.
     pub deadline_ms: u64,
-    /// So many were found to have it so far.
+    /// Number of nodes that have acknowledged so far.
     pub acked: usize,
-    /// The cluster followed no source when the wait began. If it begins to, the wait ends.
+    /// The cluster was not replicating from a source when the wait started. If it starts to, the wait ends.
     pub started_on_primary: bool,
 }
 
-/// What was found in the end.
+/// The outcome of a wait for acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AckOutcome {
     pub is_satisfied: bool,
-    /// Members beside the leader that have it.
+    /// Number of members other than the leader that have the entry.
     pub others: usize,
-    /// The group whose leader said so.
+    /// The group whose leader reported this outcome.
     pub group: u16,
 }
 
-/// What the leader knows.
+/// Replication progress as the leader sees it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ReplicationProgress {
-    /// On its own disk.
+    /// The last index synced to the leader's disk.
     synced: u64,
-    /// Of every other member: whether it has a vote, and the last entry that it has.
+    /// For each other member: whether it is a voter, and its matched index.
     others: Vec<(bool, Option<u64>)>,
 }
 
 struct AckWaiter {
     target: AckTarget,
-    /// The most that were known to have it: what is known last may be nothing.
+    /// The highest count of acknowledgements seen, because the last poll may fail.
     others: usize,
     deadline: Instant,
     sender: oneshot::Sender<AckOutcome>,
@@ -98,16 +98,16 @@ pub struct Acks {
     transport: Option<Transport>,
     waiters: RefCell<Vec<AckWaiter>>,
     is_polling: Cell<bool>,
-    /// On a leader: a voter does not answer.
+    /// On a leader: some voter is unreachable.
     voters_missing: Cell<bool>,
-    /// The term that this node leads in, and since when it was seen to.
+    /// The term in which this node leads, and when that was first observed.
     leader_since: Cell<Option<(u64, Instant)>>,
 }
 
-/// A voter that has not answered for so long cannot be reached.
+/// A voter that has not responded for this long counts as unreachable.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How late an answer of the leader may be: it has other things to do.
+/// Extra time allowed for the response of a busy leader.
 const RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
 impl Acks {
@@ -123,7 +123,7 @@ impl Acks {
         }
     }
 
-    /// Looks which voters answer. About ten times a second.
+    /// Checks whether all voters respond. Called about ten times a second.
     pub fn check_voters(&self, raft_status: RaftStatus) {
         let is_leader = matches!(raft_status.role, RaftRole::Leader { .. });
         let now = Instant::now();
@@ -139,18 +139,18 @@ impl Acks {
             let mut voters = members
                 .iter()
                 .filter(|member| member.is_voter && !member.is_witness);
-            // Whoever never answered counts from when this node began to lead.
+            // For a voter that never responded, count from when this node became leader.
             voters.any(|member| now - member.last_acked.unwrap_or(since).min(now) > VOTER_TIMEOUT)
         });
         self.voters_missing.set(missing);
     }
 
-    /// Whether, as the leader knows, a voter cannot be reached.
+    /// Whether this node is the leader and cannot reach some voter.
     pub fn are_voters_missing(&self) -> bool {
         self.voters_missing.get()
     }
 
-    /// Waits until what is wanted is there, or for so long.
+    /// Waits until `target` is reached or `timeout` has passed.
     pub async fn wait(self: &Rc<Self>, target: AckTarget, timeout: Duration) -> AckOutcome {
         let (sender, receiver) = oneshot::channel();
         self.waiters.borrow_mut().push(AckWaiter {
@@ -165,11 +165,11 @@ impl Acks {
         receiver.await.unwrap_or_default()
     }
 
-    /// How many other nodes have what WAIT or WAITAOF ask for, once they are enough or after about
-    /// so long.
+    /// Waits for the acknowledgements that `WAIT` or `WAITAOF` requires, for about `timeout` at most. Returns the
+    /// number of other nodes that acknowledged.
     ///
     /// # Errors
-    /// Where this node's own log was to be synced and could not be.
+    /// If the local log had to be synced and that failed.
     pub async fn wait_for_replicas(
         self: &Rc<Self>,
         wait: ReplicaWait,
@@ -197,7 +197,7 @@ impl Acks {
         Ok(())
     }
 
-    /// Has other nodes sync their logs.
+    /// Asks the other nodes to sync their logs. Returns how many did.
     async fn sync_peers(&self, wait: &ReplicaWait, timeout: Duration) -> usize {
         let wanted = usize::from(wait.replicas);
         if wanted == 0 {
@@ -225,7 +225,7 @@ impl Acks {
                     let is_done = response.is_ok_and(|response| rpc::parse_ok(&response).is_some());
                     synced += usize::from(is_done);
                 }
-                // All have answered: they are asked again a little later.
+                // All peers responded, but too few synced. Pause before the caller retries.
                 Some(None) => {
                     rt::sleep(remaining.min(Duration::from_millis(SYNC_RETRY_MS))).await;
                     break;
@@ -236,7 +236,7 @@ impl Acks {
         synced
     }
 
-    /// Syncs this node's log for another node, as soon as it is applied that far.
+    /// Serves `SYNC_UP_TO`: syncs the local log once the requested index is applied.
     pub async fn sync_up_to(self: Rc<Self>, request: Bytes) -> Bytes {
         let index = request
             .get(1..)
@@ -254,7 +254,7 @@ impl Acks {
         rpc::ok()
     }
 
-    /// Looks for copies as long as somebody waits for some.
+    /// Polls the leader's replication progress while there are waiters.
     async fn poll_progress(self: Rc<Self>) {
         while let Some(deadline) = self.first_deadline() {
             let hold = Instant::now() + Duration::from_millis(ACK_LONG_POLL_MS);
@@ -286,7 +286,7 @@ impl Acks {
             .collect()
     }
 
-    /// Tells those who wait for what is there, and those who waited long enough.
+    /// Completes the waiters that are satisfied or have timed out.
     fn complete_waiters(&self, progress: &ReplicationProgress, group: u16) {
         let now = Instant::now();
         let mut waiters = self.waiters.borrow_mut();
@@ -295,7 +295,7 @@ impl Acks {
             wait.others = wait.others.max(outcome.others);
             (outcome.others, outcome.group) = (wait.others, group);
             if outcome.is_satisfied || wait.deadline <= now {
-                // Who asked may be gone.
+                // The receiver may have been dropped.
                 let _ = wait.sender.send(outcome);
             } else {
                 waiters.push(wait);
@@ -303,7 +303,7 @@ impl Acks {
         }
     }
 
-    /// What this node knows as the leader, once one of `targets` is there or at `deadline`.
+    /// On the leader: returns the progress once one of `targets` is reached, or at `deadline`.
     async fn wait_for_progress(
         &self,
         deadline: Instant,
@@ -327,7 +327,6 @@ impl Acks {
         Some(progress(&members))
     }
 
-    /// Asks the leader.
     async fn query_leader(&self, deadline: Instant) -> Option<ReplicationProgress> {
         let leader = self.group.leader()?.address.parse().ok()?;
         let hold = deadline.saturating_duration_since(Instant::now());
@@ -346,7 +345,7 @@ impl Acks {
         ReplicationProgress::decode(rpc::parse_ok(&response.ok()?)?)
     }
 
-    /// Answers a call of another node.
+    /// Serves another node's query for replication progress.
     pub async fn handle_query(self: Rc<Self>, mut request: Bytes) -> Bytes {
         let mut read = || -> Option<(u64, Vec<AckTarget>)> {
             request.advance(1);
@@ -437,7 +436,7 @@ mod tests {
             let found = find(index, required);
             assert_eq!((found.is_satisfied, found.others), (is_satisfied, others));
         }
-        // A leader that has not synced it, and one that knows of nobody.
+        // A leader that has not synced the entry, and empty progress.
         let unsynced = ReplicationProgress {
             synced: 6,
             ..progress

@@ -1,16 +1,16 @@
 //! Cluster bootstrap among nodes that have discovered each other, without a static member list.
 //!
-//! A candidate founder promises its vote to itself and requests promises from the others. Once it has the expected
-//! number, its own included, it bootstraps the cluster with those nodes. A promise is persisted before it is sent,
-//! and a node holds one at a time. So each node counts for one founder, and a second cluster needs twice the
-//! expected number of new nodes.
+//! A bootstrap candidate promises its vote to itself and requests promises from the others. Once it has the expected
+//! number, its own included, it bootstraps the cluster with those nodes. A promise is persisted before it is sent, and
+//! a node holds one at a time. So each node counts for one candidate, and a second cluster needs twice the expected
+//! number of new nodes.
 //!
-//! Among competing founders the lowest id wins: the others withdraw, which releases the nodes promised to them.
-//! Nothing else releases a node: an unreachable founder may have bootstrapped its cluster.
+//! Among competing candidates the lowest id wins: the others withdraw, which releases the nodes promised to them.
+//! Nothing else releases a node: an unreachable candidate may have bootstrapped its cluster.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
-//! | 42 promise | id u64 of the requesting founder; 0: query only | 0, id u64 of the node, 1 if it is a cluster member, id u64 of its promised founder or 0, its address |
+//! | 42 promise | id u64 of the requesting candidate; 0: query only | 0, id u64 of the node, 1 if it is a cluster member, id u64 of its promised candidate or 0, its address |
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -32,26 +32,26 @@ pub const PROMISE: u8 = 42;
 /// Key in the meta store.
 const PROMISE_KEY: &str = "founder";
 
-/// Whom a node has promised itself to that enters a cluster which has begun: no founder.
+/// Stored in place of a candidate's id by a node that joins an existing cluster.
 const JOINING: u64 = u64::MAX;
 
-/// A node that has the lowest id and does nothing is waited for so many tries; then the next one is the founder.
+/// Attempts for which a node waits for each inactive node with a lower id, before it becomes a candidate itself.
 const ATTEMPTS_PER_RANK: u32 = 15;
 
 /// This node's persisted bootstrap vote.
 pub struct Promise {
     meta: Rc<Meta>,
-    /// 0: nobody.
+    /// The id of the promised candidate, or 0.
     to: Cell<u64>,
-    /// It is being changed on disk: nobody is told of it meanwhile.
+    /// A change is being persisted. Until it is, requests see no promise.
     is_changing: Cell<bool>,
-    /// How often a founder was told that it is promised to him.
+    /// How often the promise was confirmed to its candidate.
     grants: Cell<u64>,
 }
 
 impl Promise {
     /// # Errors
-    /// What the disk has is no id.
+    /// If the stored value is not a valid id.
     pub fn load(meta: Rc<Meta>) -> Result<Promise, Fatal> {
         let stored = meta.get(PROMISE_KEY).unwrap_or(vec![0; 8]);
         let to = stored
@@ -68,8 +68,8 @@ impl Promise {
         })
     }
 
-    /// Promises this node to `to`, unless it was promised elsewhere meanwhile, or told somebody that it is his
-    /// since `grants`. Answers whether it is so now.
+    /// Changes the promise from `from` to `to`, unless it has changed or been confirmed to a candidate since the caller
+    /// read `grants`. Returns whether the change was persisted.
     async fn change(&self, from: u64, to: u64, grants: u64) -> bool {
         if self.is_changing.get() || self.to.get() != from || self.grants.get() != grants {
             return false;
@@ -84,7 +84,7 @@ impl Promise {
         stored.is_ok()
     }
 
-    /// What a founder is told who asks for a promise; 0: nobody asks.
+    /// Handles a candidate's request for a promise; id 0 only queries. Returns the promised id, or 0.
     async fn handle_request(&self, candidate_id: u64, is_member: bool) -> u64 {
         if candidate_id != 0 && !is_member && self.to.get() == 0 {
             self.change(0, candidate_id, self.grants.get()).await;
@@ -100,12 +100,12 @@ impl Promise {
     }
 }
 
-/// What another node says of itself.
+/// A peer's response to [`PROMISE`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PromiseResponse {
     node: Member,
     is_member: bool,
-    /// 0: nobody.
+    /// The id of the promised candidate, or 0.
     promised: u64,
 }
 
@@ -121,21 +121,21 @@ impl PromiseResponse {
     }
 }
 
-/// What a node does that has asked all others.
+/// A node's next action after it has queried all peers.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Wait,
-    /// Founds.
+    /// Promise to itself, and so become a candidate.
     Promise,
-    /// Is promised to nobody any more.
+    /// Withdraw the current promise.
     Release,
-    /// Begins a cluster with these.
+    /// Bootstrap a cluster with these peers.
     Bootstrap(Vec<PromiseResponse>),
-    /// Asks these for a place in theirs.
+    /// Ask to join the cluster of these peers.
     Join(Vec<PromiseResponse>),
 }
 
-/// The next step of node `local_id`, which was promised to `promised` when it began to ask, and has asked `attempts` times.
+/// Decides the next step of node `local_id`. `promised` is its promise at the start of this round of queries.
 fn next_step(
     local_id: u64,
     promised: u64,
@@ -155,7 +155,7 @@ fn next_step(
         };
     }
     if promised != 0 && promised != local_id {
-        // What its founder does decides.
+        // The step depends on the state of the promised candidate.
         let chosen = peers.iter().find(|peer| peer.node.id == promised);
         return match chosen {
             Some(chosen) if chosen.is_member => Step::Join(vec![chosen.clone()]),
@@ -195,7 +195,7 @@ fn next_step(
 }
 
 impl Cluster {
-    /// The answer to [`PROMISE`].
+    /// Builds the response to [`PROMISE`].
     pub(super) async fn promise(&self, candidate_id: u64) -> Bytes {
         let is_member = || !self.rpc.group.state().members.is_empty();
         let promised = self.promise.handle_request(candidate_id, is_member()).await;
@@ -210,8 +210,8 @@ impl Cluster {
         response.freeze()
     }
 
-    /// Begins a cluster with the nodes that were found, or asks for a place in the one that there is. Answers
-    /// whether it was taken in.
+    /// Makes one attempt to bootstrap a cluster with the discovered nodes, or to join an existing one. Returns whether
+    /// a join request was accepted.
     pub(super) async fn bootstrap_or_join(&self, expected: usize, attempts: u32) -> bool {
         let discovered = self
             .finder
@@ -248,7 +248,7 @@ impl Cluster {
         let local_id = self.local.id;
         match next_step(local_id, promised, &peers, expected, attempts) {
             Step::Wait => {}
-            // It has no data to begin with: the next one in turn does it.
+            // A witness stores no data and cannot bootstrap. The next node by rank will.
             Step::Promise if self.local.is_witness => {}
             Step::Promise => {
                 self.promise.change(0, local_id, grants).await;
@@ -263,7 +263,7 @@ impl Cluster {
                     tracing::warn!("{error}");
                 }
             }
-            // Nobody else may count on it from here on.
+            // Record the join first, so that no candidate can count this node.
             Step::Join(_) if promised == 0 && !self.promise.change(0, JOINING, grants).await => {}
             Step::Join(members) => {
                 let addresses = members
@@ -275,8 +275,8 @@ impl Cluster {
         false
     }
 
-    /// Finds out which members live elsewhere now. Where most of them have moved at once, they have no leader who
-    /// could tell the others.
+    /// Finds the members whose addresses have changed. If a majority moved at once, there is no leader to distribute
+    /// the new addresses.
     async fn find_moved_members(&self, discovered: &[NodeAddress]) {
         let identity = join_all(discovered.iter().map(|address| self.identify(address))).await;
         let members = self.rpc.group.state().members;

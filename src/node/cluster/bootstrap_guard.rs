@@ -1,7 +1,7 @@
 //! Keeps the empty nodes of a group that has lost all its disks from bootstrapping a second cluster with all slots.
 //!
-//! They remember nothing, so only the other groups can tell them. Those *claim* the addresses of a silent group's members
-//! about ten times a second (`node/groups/gossip.rs`).
+//! Such nodes have no state, so only the other groups can stop them. Those groups *claim* the addresses of an
+//! unresponsive group's members about ten times a second (`node/groups/gossip.rs`).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::clock;
 use crate::limits::{CLAIM_LISTEN_MS, CLAIM_VALID_MS, RECENT_BOOTSTRAP_MS};
 use crate::rt;
 
-/// What a node that has started has heard of claims. Times are on the steady clock.
+/// Tracks the claims received since startup. Times are on the steady clock.
 pub struct BootstrapGuard {
     started_ms: u64,
     claimed_ms: Cell<Option<u64>>,
@@ -26,7 +26,7 @@ impl Default for BootstrapGuard {
 }
 
 impl BootstrapGuard {
-    /// Notes a claim. Returns whether it is news.
+    /// Records a claim. Returns true if no earlier claim was still valid.
     pub fn record_claim(&self) -> bool {
         let was_claimed = self.is_claimed();
         self.claimed_ms.set(Some(clock::monotonic_ms()));
@@ -38,12 +38,12 @@ impl BootstrapGuard {
         self.claimed_ms.get().is_some_and(is_valid)
     }
 
-    /// Whether a cluster that this node has bootstrapped is young enough to give way to a claim.
+    /// Whether a cluster that this node bootstrapped is recent enough to yield to a claim.
     pub fn is_recent(&self) -> bool {
         clock::monotonic_ms() < self.started_ms + RECENT_BOOTSTRAP_MS
     }
 
-    /// Whether this node may bootstrap a cluster. It first listens for long enough to hear a claim.
+    /// Whether this node may bootstrap a cluster. First waits long enough for a claim to arrive.
     pub async fn may_bootstrap(&self) -> bool {
         let left_ms = (self.started_ms + CLAIM_LISTEN_MS).saturating_sub(clock::monotonic_ms());
         rt::sleep(Duration::from_millis(left_ms)).await;

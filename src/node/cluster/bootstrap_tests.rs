@@ -2,16 +2,15 @@
 
 use super::*;
 
-/// A node's disk, and what it is about to do.
+/// A node's persistent state and its current round.
 #[derive(Clone, Default)]
 struct Node {
     promised: u64,
     grants: u64,
-    /// Whose cluster it is in.
+    /// The id of the node that bootstrapped this node's cluster, or 0.
     member_of: u64,
     tries: u32,
-    /// Of the round under way: whom it was promised to and what it had told when that began, whom it asks still,
-    /// and what was answered.
+    /// The current round: the promise and grant count at its start, the peers still to query, and the responses.
     round: Option<(u64, u64, Vec<usize>, Vec<PromiseResponse>)>,
 }
 
@@ -19,7 +18,7 @@ struct World {
     nodes: Vec<Node>,
     expected: usize,
     random: u64,
-    /// Of a hundred steps, so many fail: a call is lost, or a node starts again.
+    /// Percentage of steps that fail, by a lost request or a restart.
     fault_percent: u64,
     bootstrapped: Vec<u64>,
 }
@@ -58,7 +57,7 @@ impl World {
             let candidate = if promised == id(index) { promised } else { 0 };
             if !is_lost {
                 let response = self.respond(other, candidate);
-                // The answer may be lost as well.
+                // The response may be lost too.
                 if self.random_below(100) >= self.fault_percent {
                     responses.push(response);
                 }
@@ -68,7 +67,7 @@ impl World {
         }
         self.nodes[index].tries += 1;
         if is_lost {
-            // It starts again, with what its disk has.
+            // The node restarts from its persistent state.
             return;
         }
         let step = next_step(

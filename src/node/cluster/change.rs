@@ -1,4 +1,4 @@
-//! Changes of the cluster, carried out on the Raft core of the node that leads.
+//! Executes membership changes, leadership transfers and splits, on the leader's Raft core.
 
 use crate::address::NodeAddress;
 use crate::error::Unavailable;
@@ -8,10 +8,10 @@ use crate::resp::Error;
 use super::membership::{ChangeFailure, Cluster};
 use super::view::{Change, MemberName};
 
-/// Carries out a change and answers once it is committed.
+/// Executes a change and returns once it is committed.
 ///
 /// # Errors
-/// Why it was not made, or that nobody knows, code word included.
+/// If the change was rejected or its outcome is unknown. The message includes the error code.
 pub async fn change(cluster: &Cluster, change: Change) -> Result<(), ChangeFailure> {
     let group = &cluster.rpc.group;
     let id_of = |name: &MemberName| {
@@ -70,8 +70,8 @@ fn refuse_leaving(cluster: &Cluster, id: u64) -> Result<(), Error> {
     )))
 }
 
-/// Asks the node at an address who it is. One that belongs to another cluster stays there; one that was removed
-/// from this one comes back as what it was, with the log and the vote that it left.
+/// Identifies the node at `address`. Rejects a node of another cluster. A node that was removed from this cluster may
+/// rejoin with its id, log and vote.
 pub(super) async fn identify_new_member(
     cluster: &Cluster,
     address: &NodeAddress,
@@ -134,8 +134,8 @@ fn other_group_error(cluster: &Cluster, name: &MemberName) -> Option<Error> {
     )))
 }
 
-/// Makes a node a member: a learner that becomes a voter once it has caught up, or stays one. Who was at its
-/// address before has lost its data, id and all, and goes.
+/// Adds a node as a learner and, unless `learner` is set, promotes it once it has caught up. A member with the same
+/// address has lost its data and its id, and is replaced.
 async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), ChangeError> {
     let id = member.id;
     let members = group.state().members;
@@ -153,7 +153,7 @@ async fn add_member(group: &Group, member: Member, learner: bool) -> Result<(), 
     }
 }
 
-/// The id of the member that is named. The peer port is no part of a name.
+/// Resolves a name to a member's id. The peer port is ignored.
 fn id_of(members: &[MemberState], name: &MemberName) -> Result<u64, Error> {
     let is_named = |state: &&MemberState| match name {
         MemberName::Id(id) => state.member.id == *id,

@@ -1,8 +1,8 @@
-//! The id that all members of a cluster share: drawn by whoever begins it, before there is any
-//! other, and told to each other from there on. A node never changes the one that it knows.
+//! The id that all members of a cluster share. The bootstrapping node generates it before there are other members, and
+//! they learn it from each other. A node never changes an id that it knows.
 //!
-//! One is drawn before the cluster begins and known once it has begun: while the node tries, another
-//! cluster may take it in, and has an id of its own.
+//! The id is generated before the bootstrap, but takes effect only if that succeeds: in the meantime another cluster,
+//! with its own id, may add this node.
 //!
 //! If that node is lost before any member has learned the id, the leader assigns a new one.
 
@@ -21,11 +21,11 @@ use super::membership::{Cluster, generate_id};
 /// Key in the meta store.
 const CLUSTER_ID: &str = "cluster-id";
 
-/// How often members are asked at first, and at most, while none of them knows it.
+/// Initial and maximum interval between queries while no member knows the id.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// This node's cluster, as far as it knows.
+/// This node's persisted copy of the cluster id.
 pub struct ClusterId {
     meta: Rc<Meta>,
     known: Cell<u64>,
@@ -34,10 +34,10 @@ pub struct ClusterId {
 }
 
 impl ClusterId {
-    /// As the node's disk has it; drawn where this node is the only member of its group.
+    /// Loads the id from disk. Generates one if there is none and this node is its group's only member.
     ///
     /// # Errors
-    /// What is kept is no id, or none can be kept.
+    /// If the stored id is invalid, or a new one cannot be persisted.
     pub async fn load(meta: Rc<Meta>, group: &Group) -> Result<ClusterId, Fatal> {
         let stored = meta.get(CLUSTER_ID).unwrap_or(vec![0; 8]);
         let known = stored.try_into().map(u64::from_le_bytes);
@@ -45,7 +45,7 @@ impl ClusterId {
             what: format!("invalid id in the meta store row `{CLUSTER_ID}`"),
         })?;
         let state = group.state();
-        // A cluster for which one was drawn and that did not begin has none.
+        // Ignore an id that was generated for a bootstrap that did not complete.
         let known = Cell::new(if state.members.is_empty() { 0 } else { known });
         let cluster_id = ClusterId {
             meta,
@@ -59,12 +59,12 @@ impl ClusterId {
         Ok(cluster_id)
     }
 
-    /// 0 where it is not known.
+    /// The id, or 0 if it is not known yet.
     pub fn known(&self) -> u64 {
         self.known.get()
     }
 
-    /// The id that peers are told. It includes one that is being persisted, so that the leader assigns no second.
+    /// The id reported to peers. It includes one that is being persisted, so that the leader does not assign a second.
     pub fn announced(&self) -> u64 {
         match self.known() {
             0 => self.pending.get(),
@@ -72,11 +72,11 @@ impl ClusterId {
         }
     }
 
-    /// Keeps one for a cluster that is about to begin here: a new one, unless it is known. To be
-    /// followed by [`ClusterId::commit`] or [`ClusterId::roll_back`].
+    /// Generates and persists an id for a bootstrap, unless one is known. Follow with [`ClusterId::commit`] or
+    /// [`ClusterId::roll_back`].
     ///
     /// # Errors
-    /// Where it cannot be kept.
+    /// If the id cannot be persisted.
     pub async fn prepare(&self) -> Result<u64, Fatal> {
         match self.known() {
             0 => {
@@ -88,15 +88,15 @@ impl ClusterId {
         }
     }
 
-    /// The cluster has begun for which this one was drawn.
+    /// Puts the generated id into effect after a successful bootstrap.
     pub fn commit(&self, generated: u64) {
         self.known.set(generated);
     }
 
-    /// It has not: this node belongs to another, whose id it may know by now.
+    /// Discards the generated id: this node belongs to another cluster, whose id it may already know.
     ///
     /// # Errors
-    /// Where the one that was drawn stays on disk.
+    /// If the generated id cannot be overwritten on disk.
     pub async fn roll_back(&self) -> Result<(), Fatal> {
         self.put(self.known()).await
     }
@@ -121,16 +121,15 @@ pub fn stored(meta: &Meta) -> Option<u64> {
     id.ok().filter(|id| *id != 0)
 }
 
-/// Keeps `id` in the place of the one before, in a forced recovery.
+/// Replaces the persisted id, in a forced recovery.
 ///
 /// # Errors
-/// As the disk.
+/// If the write fails.
 pub async fn replace(meta: &Meta, id: u64) -> io::Result<()> {
     meta.put(CLUSTER_ID, id.to_le_bytes().to_vec()).await
 }
 
-/// Asks the members for the cluster's id until one of them knows it. A node that has stopped is not
-/// kept by this.
+/// Queries the members until one knows the cluster id. The weak reference lets a stopped node be dropped.
 pub async fn learn(cluster: Weak<Cluster>) {
     let mut pause = QUERY_INTERVAL_MIN;
     while let Some(cluster) = cluster.upgrade()
@@ -142,7 +141,7 @@ pub async fn learn(cluster: Weak<Cluster>) {
         {
             tracing::warn!("{error}");
         }
-        // Until it has joined, there was nobody to ask.
+        // Back off only after joining: before that there is no member to query.
         let has_queried = !cluster.rpc.group.state().members.is_empty();
         drop(cluster);
         rt::sleep(pause).await;
@@ -186,7 +185,7 @@ mod tests {
         u64::from_le_bytes(stored.try_into().unwrap())
     }
 
-    /// A node that another cluster takes in while it tries to begin one learns that cluster's id.
+    /// A node that another cluster adds during its own bootstrap learns that cluster's id.
     #[test]
     fn id_of_a_failed_bootstrap_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
@@ -202,7 +201,7 @@ mod tests {
             assert_eq!((persisted_id(&meta), cluster_id.known()), (generated, 0));
             cluster_id.roll_back().await.unwrap();
             assert_eq!((persisted_id(&meta), cluster_id.known()), (0, 0));
-            // Another cluster's members tell theirs, before the drawn one is on disk or after.
+            // Another cluster's id arrives before or after the generated one is persisted.
             for adopt_first in [true, false] {
                 cluster_id.known.set(0);
                 let (generated, adopted) = if adopt_first {

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeMap;
 
-/// For so long after it was told, a condition that comes again is counted.
+/// For this long after a condition was logged, recurrences are only counted.
 const QUIET_MS: u64 = 60_000;
 
-/// One that was counted is told when it lasts so long.
+/// A suppressed recurrence is logged once it has lasted this long.
 const PERSISTENT_MS: u64 = 5000;
 
 /// A transition to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transition {
-    /// It has begun; so often it had before, untold.
+    /// The condition started, after `suppressed` occurrences that were not logged.
     Started { suppressed: u32 },
-    /// It is over, and its beginning was told.
+    /// A condition whose start was logged has ended.
     Ended { after_ms: u64 },
-    /// It came and went so often within a minute, untold.
+    /// The condition recurred `times` times within a minute without being logged.
     Repeated { times: u32 },
 }
 
-/// How often something came again, for people.
+/// Formats a repeat count for a log line.
 pub fn format_repeats(times: u32) -> String {
     match times {
         1 => "1 more time".to_string(),
@@ -30,10 +30,10 @@ pub fn format_repeats(times: u32) -> String {
 
 #[derive(Debug, Default)]
 struct ConditionState {
-    /// While it lasts.
+    /// When the condition started, if it is active.
     since_ms: Option<u64>,
     is_logged: bool,
-    /// When it was last told.
+    /// When the condition was last logged.
     logged_ms: Option<u64>,
     suppressed: u32,
 }
@@ -49,7 +49,7 @@ impl<K> Default for Conditions<K> {
 }
 
 impl<K: Ord> Conditions<K> {
-    /// To be called again and again, whether it is so or not.
+    /// Records a sample and returns the transition to log. Call it periodically, also while the condition is inactive.
     pub fn update(&mut self, key: K, is_active: bool, now_ms: u64) -> Option<Transition> {
         if !is_active && !self.0.contains_key(&key) {
             return None;
@@ -83,12 +83,12 @@ impl<K: Ord> Conditions<K> {
         Some(Transition::Started { suppressed })
     }
 
-    /// Since when it lasts.
+    /// When the condition started, if it is active.
     pub fn since_ms(&self, key: &K) -> Option<u64> {
         self.0.get(key)?.since_ms
     }
 
-    /// Forgets those of which nobody can say any more whether they are so.
+    /// Drops the conditions that can no longer be observed.
     pub fn retain(&mut self, is_known: impl Fn(&K) -> bool) {
         self.0.retain(|key, _| is_known(key));
     }
@@ -116,7 +116,7 @@ mod tests {
             assert_eq!(update(true, second * 1000), None);
             assert_eq!(update(false, second * 1000 + 500), None);
         }
-        // One that lasts is told, however soon it came.
+        // A persistent condition is logged even within the quiet period.
         assert_eq!(update(true, 20_000), None);
         assert_eq!(update(true, 24_999), None);
         assert_eq!(

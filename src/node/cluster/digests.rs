@@ -1,19 +1,18 @@
-//! Replicas compare what they hold, all the time, slice by slice.
+//! Divergence detection: replicas continuously compare digests of their data, slice by slice.
 //!
-//! The leader asks in a log entry for the digest of one slice of the keyspace. Every node takes it when it
-//! has applied that entry, so all take it of the same state. One slice after the other covers everything.
-//! The size of the next one follows from how long the last one took. About once a second the leader asks the
-//! others for their digests, compares them, and tells them what it found.
+//! The leader requests the digest of one slice of the keyspace in a log entry. Every node computes it on applying that
+//! entry, so all hash the same state. A *sweep* of consecutive slices covers the keyspace; each slice is sized by how
+//! long the previous one took. About once a second the leader collects the followers' digests, compares them, and sends
+//! back the result.
 //!
 //! Invariants
-//! - A digest is of exactly the state behind its index, and does not depend on the number of shards.
-//! - No shard spends much longer on a slice than [`DIGEST_SLICE_US`], ten times a second: less than half a
-//!   percent. Of a large value each sweep looks at another part.
-//! - Where nothing was written since the last sweep began, there is no other: an idle cluster writes nothing.
-//! - An alarm goes to the log, `INFO raft` and `RAFT DIGEST` of every node, and stays until the node is
-//!   started again.
+//! - A digest covers exactly the state after its index, and does not depend on the number of shards.
+//! - No shard spends much longer on a slice than [`DIGEST_SLICE_US`], ten times a second: less than half a percent.
+//!   Each sweep hashes a different part of a large value.
+//! - No sweep starts unless there was a write since the last one started, so an idle cluster writes nothing.
+//! - A mismatch appears in the server log, `INFO raft` and `RAFT DIGEST` of every node, and stays until a restart.
 //!
-//! Not done here: which node is right. Two of three that agree are named, the rest is for people.
+//! Not done here: deciding which node is right. The report lists each node's digest for the operator.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -29,23 +28,23 @@ use crate::value::{DIGEST_BYTES, Digest};
 
 use super::view::DigestView;
 
-/// What is digested, and how: nodes of different versions of it do not compare. To be raised with
-/// the layout of value images and with the seed of the tables' order.
+/// Version of the digest algorithm. Nodes with different versions do not compare. Raise it when the layout of value
+/// images or the seed of the table order changes.
 pub const DIGEST_VERSION: u8 = 2;
 
-/// Where sweeps begin: slices so small that they take no time with any number of keys.
+/// The initial slice size: small enough to be cheap with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 14;
 
-/// Of the order of scans 2^20 slices: below a key each.
+/// At most 2^20 slices of the scan order: less than one key each.
 const PREFIX_BITS_MAX: u8 = 20;
 
-/// Entries of a segment of the keyspace's table, about.
+/// Approximate number of entries in a segment of the keyspace's table.
 const SEGMENT_ENTRIES: u64 = 1000;
 
-/// Bytes of one digest between nodes.
+/// Encoded size of a [`DigestSample`].
 const SAMPLE_BYTES: usize = 16 + DIGEST_BYTES;
 
-/// The digest of a slice behind an entry.
+/// The digest of a slice after the entry at `index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DigestSample {
     pub index: u64,
@@ -53,9 +52,9 @@ pub struct DigestSample {
     pub digest: Digest,
 }
 
-/// What one node has, as it told.
+/// The digests that one peer reported.
 pub struct PeerDigests {
-    /// The node, in words.
+    /// The peer's display name.
     pub name: String,
     pub samples: Vec<DigestSample>,
 }
@@ -65,15 +64,15 @@ pub struct Digests(RefCell<State>);
 
 struct State {
     shards: usize,
-    /// Points of which shards are missing, in order.
+    /// Samples that still lack some shards' parts, oldest first.
     incomplete: VecDeque<PartialSample>,
-    /// The last ones, in order.
+    /// The most recent complete samples, oldest first.
     history: VecDeque<DigestSample>,
     view: DigestView,
     sweep: Sweep,
     compared_ms: u64,
     comparing: bool,
-    /// The last index at which all agree, as the others were told.
+    /// The agreed index that was last sent to the peers.
     announced_index: Option<u64>,
 }
 
@@ -83,20 +82,19 @@ struct PartialSample {
     slowest_us: u64,
 }
 
-/// How far the leader has come.
+/// The leader's progress through the keyspace.
 struct Sweep {
-    /// Where the next slice begins; 0: with it, a sweep.
+    /// Start of the next slice; 0 starts a new sweep.
     start: u32,
     prefix_bits: u8,
     started_ms: u64,
-    /// Place in the log where it began.
+    /// The last log index when the sweep started.
     started_index: u64,
-    /// A point that was asked for, and when.
+    /// The slice whose digest is pending, and when it was requested.
     requested: Option<(OrderSlice, u64)>,
 }
 
 impl Digests {
-    /// Of a node with so many shards.
     pub fn new(shards: usize) -> Digests {
         Digests(RefCell::new(State {
             shards,
@@ -116,24 +114,24 @@ impl Digests {
         }))
     }
 
-    /// A shard's part of a point, which took it `elapsed_us`.
+    /// Adds one shard's part of a sample, which took `elapsed_us` to compute.
     pub fn add_part(&self, part: DigestSample, elapsed_us: u64) {
         self.0.borrow_mut().add_part(part, elapsed_us);
     }
 
-    /// The slice whose digest is due, if one is; on a leader about ten times a second.
-    /// `written_index` is that of the last entry with batches, `last_index` of the last entry.
+    /// Returns the slice whose digest is due, if any. The leader calls it about ten times a second. `written_index` is
+    /// the index of the last entry with batches.
     pub fn due(&self, written_index: u64, last_index: u64, now_ms: u64) -> Option<OrderSlice> {
         let mut state = self.0.borrow_mut();
         state.sweep.due(written_index, last_index, now_ms)
     }
 
-    /// Whether it is time to compare. To be followed by [`Digests::finish_comparison`].
+    /// Starts a comparison if one is due. If it returns true, follow with [`Digests::finish_comparison`].
     pub fn start_comparison(&self, now_ms: u64) -> bool {
         let mut state = self.0.borrow_mut();
         let newest = state.history.back().map(|sample| sample.index);
         let due = now_ms.saturating_sub(state.compared_ms) >= DIGEST_COMPARE_MS;
-        // The others hear of an index at which all agree with the next question.
+        // Peers learn the agreed index only from the next request.
         let agreed = state.view.agreed_index;
         if state.comparing || !due || (newest <= agreed && state.announced_index == agreed) {
             return false;
@@ -143,7 +141,7 @@ impl Digests {
         true
     }
 
-    /// Compares what the others told with what this node, in words `local`, has.
+    /// Compares the peers' digests with the local ones.
     pub fn finish_comparison(&self, local: &str, peers: &[PeerDigests]) {
         let mut state = self.0.borrow_mut();
         state.comparing = false;
@@ -154,8 +152,7 @@ impl Digests {
         state.record_result(agreed, mismatch);
     }
 
-    /// The question to another node: what it has behind the last index that all agreed at; with
-    /// it, what is known here.
+    /// Builds a request for a peer's samples after the last agreed index. It also carries any known mismatch.
     pub fn request(&self, kind: u8) -> Bytes {
         let state = self.0.borrow();
         let mut request = BytesMut::new();
@@ -173,8 +170,8 @@ impl Digests {
         request.freeze()
     }
 
-    /// Appends the answer to a question, without its kind; `None` where it was cut or is of another
-    /// version.
+    /// Appends the response to `request`, given without its kind byte. Returns `None` if the request is truncated or of
+    /// another version.
     pub fn respond(&self, mut request: &[u8], response: &mut BytesMut) -> Option<()> {
         if request.try_get_u8().ok()? != DIGEST_VERSION {
             return None;
@@ -209,12 +206,12 @@ impl Digests {
     }
 }
 
-/// A question for every point that a node has kept.
+/// Builds a request for all samples that a node retains.
 pub fn request_for_all(kind: u8) -> Bytes {
     [&[kind, DIGEST_VERSION][..], &[0; 8]].concat().into()
 }
 
-/// The points of an answer; `None` where it is of another version or was cut.
+/// Decodes a response. Returns `None` if it is truncated or of another version.
 pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
     let (&DIGEST_VERSION, rest) = response.split_first()? else {
         return None;
@@ -233,8 +230,7 @@ pub fn decode_samples(response: &[u8]) -> Option<Vec<DigestSample>> {
     samples.iter().map(|bytes| sample(bytes)).collect()
 }
 
-/// The last index at which everybody has the same, and what is to be said of the first at which
-/// somebody does not.
+/// Returns the last index at which all nodes agree, and a description of the first mismatch.
 fn compare(
     local: &str,
     history: &VecDeque<DigestSample>,
@@ -271,7 +267,7 @@ impl State {
         let at = match self.incomplete.iter().position(same) {
             Some(at) => at,
             None => {
-                // What a keyspace that was replaced has not told is not told any more.
+                // Bound the queue: a replaced keyspace never delivers its outstanding parts.
                 if self.incomplete.len() == DIGESTS_RETAINED {
                     self.incomplete.pop_front();
                 }
@@ -311,8 +307,8 @@ impl State {
     }
 }
 
-/// Of the time that a slice took, what its entries did. The look at a segment of the table takes the
-/// same however small the slice is, and says nothing of how large the next one may be.
+/// The share of a slice's time that was spent on its entries. Scanning a table segment costs the same however small the
+/// slice is, so it must not affect the next slice's size.
 fn entry_time_us(elapsed_us: u64, entries: u64) -> u64 {
     (elapsed_us * entries).div_ceil(entries + SEGMENT_ENTRIES)
 }
@@ -323,7 +319,7 @@ impl Sweep {
             if now_ms.saturating_sub(requested_ms) < DIGEST_ENTRY_TIMEOUT_MS {
                 return None;
             }
-            // The entry was lost: again.
+            // The entry was lost: request the slice again.
         } else if self.start == 0 {
             let idle = written_index <= self.started_index;
             if idle || now_ms.saturating_sub(self.started_ms) < DIGEST_SWEEP_MS_MIN {
@@ -336,7 +332,7 @@ impl Sweep {
         Some(slice)
     }
 
-    /// A point was taken, on this node, in `elapsed_us`.
+    /// Advances past a completed slice, and sizes the next one by `elapsed_us`.
     fn advance(&mut self, slice: OrderSlice, elapsed_us: u64) {
         if self
             .requested
@@ -359,7 +355,7 @@ mod tests {
     use super::*;
     use crate::keyspace::Keyspace;
 
-    /// A digest of something that `value` names.
+    /// The digest of a keyspace whose only key holds `value`.
     fn digest(value: &str) -> Digest {
         let mut keyspace = Keyspace::new(1);
         keyspace.db_mut(0).set_string(b"key", value.as_bytes(), 1);
@@ -381,7 +377,7 @@ mod tests {
         }
     }
 
-    /// A node with one shard that has these.
+    /// A single-shard node with these samples.
     fn with_samples(samples: &[DigestSample]) -> Digests {
         let digests = Digests::new(1);
         samples.iter().for_each(|one| digests.add_part(*one, 1));
@@ -393,7 +389,7 @@ mod tests {
         let digests = Digests::new(3);
         for part in 0..3 {
             assert!(!digests.start_comparison(10_000));
-            // A later one may come first from some.
+            // Some shards may report a later sample first.
             if part < 2 {
                 digests.add_part(sample_at(9, "later"), 1);
             }
@@ -426,7 +422,7 @@ mod tests {
         let digests = with_samples(&local);
         digests.finish_comparison("one", &[]);
         assert_eq!(digests.view(), DigestView::default());
-        // One node is behind and lacks what it missed; what nobody else has is not agreed.
+        // One node lags and lacks some samples. Only an index that all nodes have can be agreed.
         let peers = [
             peer_digests("two", &local[..3]),
             peer_digests("three", &local[1..2]),
@@ -456,7 +452,7 @@ mod tests {
             (view.agreed_index, view.mismatch),
             (Some(4), Some(report.clone()))
         );
-        // The others are told with the next question.
+        // Peers learn the result from the next request.
         let other = with_samples(&local);
         let request = digests.request(6);
         assert_eq!(other.respond(&request[1..], &mut BytesMut::new()), Some(()));
@@ -479,7 +475,7 @@ mod tests {
             {
                 assert_eq!(digests.due(written, *index, *now_ms), None, "one at a time");
                 (*index, slices) = (*index + 1, slices + 1);
-                // Of so many entries that they alone count.
+                // Use so many entries that the fixed cost per segment is negligible.
                 let mut bytes = [0; DIGEST_BYTES];
                 bytes[DIGEST_BYTES - 4] = 1;
                 let digest = Digest::from_bytes(&bytes);
@@ -495,7 +491,7 @@ mod tests {
             }
             slices
         };
-        // Everything takes no time: coarser and coarser, down to one slice.
+        // Fast slices grow until one covers the keyspace.
         assert!(sweep(1, &mut now_ms, &mut index) > 10);
         assert_eq!(digests.due(index, index, now_ms), None, "not so soon again");
         now_ms += DIGEST_SWEEP_MS_MIN;
@@ -506,12 +502,12 @@ mod tests {
             None,
             "nothing was written since"
         );
-        // Slow ones are made finer.
+        // Slow slices shrink.
         index += 1;
         assert_eq!(sweep(DIGEST_SLICE_US + 1, &mut now_ms, &mut index), 1);
         now_ms += DIGEST_SWEEP_MS_MIN;
         assert!(sweep(DIGEST_SLICE_US + 1, &mut now_ms, &mut index) > 1);
-        // One that was lost is asked for anew.
+        // A lost request is repeated.
         now_ms += DIGEST_SWEEP_MS_MIN;
         let lost = digests.due(index, index, now_ms);
         assert!(lost.is_some());

@@ -11,11 +11,11 @@ use crate::raft::{MemberState, Role, State, display_term};
 
 use super::conditions::{Conditions, Transition, format_repeats};
 
-/// A node that has been without a leader for so long says so. Most elections take less.
+/// A node warns after this long without a leader. Most elections take less.
 const LEADERLESS_MS: u64 = 1000;
 
-/// A member is behind that lacks what the leader had so long ago, and has caught up when it lacks nothing that
-/// is so old.
+/// A member lags if it lacks an entry older than `LAGGING_MS`. It has caught up once it lacks none older than
+/// `CAUGHT_UP_MS`.
 const LAGGING_MS: u64 = 5000;
 const CAUGHT_UP_MS: u64 = 1000;
 
@@ -42,7 +42,7 @@ enum Condition {
     Lagging(u64),
 }
 
-/// Who led last.
+/// The last known leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Leader {
     id: u64,
@@ -51,20 +51,20 @@ struct Leader {
     contact_ms: u64,
 }
 
-/// What has been logged so far. On the Raft core.
+/// Tracks the state that was last logged. Lives on the Raft core.
 pub struct EventLog {
     /// How long a leader may be silent before another one is elected.
     lease_ms: u64,
-    /// Addresses, and who has a vote; `None` before the first look.
+    /// Each member's address and whether it is a voter; `None` before the first sample.
     members: Option<BTreeMap<u64, (String, bool)>>,
-    /// When each of them was first seen.
+    /// When each member was first seen.
     joined_ms: BTreeMap<u64, u64>,
     leader: Option<Leader>,
     is_leaderless: bool,
-    /// Since when this node has known no leader, or has led.
+    /// Since when this node has been without a leader, and since when it has been the leader.
     since_ms: [Option<u64>; 2],
     conditions: Conditions<Condition>,
-    /// Where the leader's log ended, and when.
+    /// Recent samples of the leader's log: the time and the last index.
     last_indexes: VecDeque<(u64, u64)>,
     lines: Vec<Line>,
 }
@@ -84,11 +84,11 @@ impl EventLog {
         }
     }
 
-    /// What has happened since the last look.
+    /// Returns the log lines for the changes since the previous sample.
     pub fn update(&mut self, sample: &RaftSample<'_>) -> Vec<Line> {
         self.check_membership(sample);
         match &sample.state.members[..] {
-            // Nobody has to be told that a node alone leads itself.
+            // A single node does not log its own election.
             [own] if sample.state.role == Role::Leader => {
                 self.leader = Some(Leader {
                     id: own.member.id,
@@ -137,7 +137,7 @@ impl EventLog {
         let Some(before) = self.members.replace(now.clone()) else {
             return;
         };
-        // All of them at once are a cluster that begins, which is told elsewhere.
+        // The first membership comes from the bootstrap, which is logged elsewhere.
         if before.is_empty() {
             return;
         }
@@ -168,7 +168,7 @@ impl EventLog {
     fn check_leader(&mut self, sample: &RaftSample<'_>) {
         let RaftSample { state, now_ms, .. } = *sample;
         let is_leader = state.role == Role::Leader;
-        // A follower has a quorum while it hears its leader.
+        // A follower has a quorum while it is in contact with its leader.
         let leader = match is_leader {
             true => Some(state.node_id),
             false => state.leader.filter(|_| state.has_quorum),
@@ -224,7 +224,7 @@ impl EventLog {
         self.info(format!("leader elected: {name} in term {term}{reason}"));
     }
 
-    /// Why `last` leads no more.
+    /// Describes why the term of `last` ended.
     fn election_reason(&self, sample: &RaftSample<'_>, last: &Leader, next: u64) -> String {
         if last.id == next {
             return ", re-elected".to_string();
@@ -234,7 +234,7 @@ impl EventLog {
         }
         let silent_ms = sample.now_ms.saturating_sub(last.contact_ms);
         let reason = match (sample.is_connected)(last.id) {
-            // Nobody is elected beside a leader that is heard.
+            // No election starts while the leader is in contact, so this was a transfer.
             true if silent_ms < self.lease_ms * 2 / 3 => "transferred leadership".to_string(),
             true => format!("did not respond for {}", format_duration(silent_ms)),
             false => "closed its connections".to_string(),
@@ -242,7 +242,7 @@ impl EventLog {
         format!(", replacing {}, which {reason}", last.address)
     }
 
-    /// What only the leader knows.
+    /// On the leader: logs unreachable and lagging members, and the loss of the quorum.
     fn check_followers(&mut self, sample: &RaftSample<'_>) {
         let RaftSample { state, now_ms, .. } = *sample;
         if state.role != Role::Leader {
@@ -252,7 +252,7 @@ impl EventLog {
             return;
         }
         let since_ms = *self.since_ms[1].get_or_insert(now_ms);
-        // The others are given the time to answer a new leader, and a new one that to answer at all.
+        // Allow time to respond after an election, and after a member joins.
         let is_recent = |since_ms: u64| now_ms.saturating_sub(since_ms) < 2 * self.lease_ms;
         if is_recent(since_ms) {
             return;
@@ -358,13 +358,13 @@ impl EventLog {
     fn record_last_index(&mut self, end: u64, now_ms: u64) {
         self.last_indexes.push_back((now_ms, end));
         let is_old = |(at_ms, _): &(u64, u64)| now_ms.saturating_sub(*at_ms) > LAGGING_MS;
-        // One that is old enough stays.
+        // Keep one sample that is older than the threshold.
         while self.last_indexes.get(1).is_some_and(is_old) {
             self.last_indexes.pop_front();
         }
     }
 
-    /// Where the log ended at a moment; `None` where that is not known.
+    /// The last log index at `at_ms`, if a sample is that old.
     fn last_index_at(&self, at_ms: u64) -> Option<u64> {
         let before = self
             .last_indexes
@@ -383,7 +383,6 @@ fn name(state: &State, id: u64) -> String {
     }
 }
 
-/// Why a member is not heard.
 fn unreachable_reason(sample: &RaftSample<'_>, id: u64) -> &'static str {
     match (sample.is_connected)(id) {
         true => "is not responding",
@@ -399,7 +398,7 @@ fn suppressed_suffix(suppressed: u32) -> String {
     }
 }
 
-/// How long something took, for people.
+/// Formats a duration for a log line.
 pub fn format_duration(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),

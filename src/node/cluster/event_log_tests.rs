@@ -38,7 +38,7 @@ fn state(leader: Option<u64>, term: u64) -> State {
     }
 }
 
-/// A chronicle and its clock.
+/// An event log and its clock.
 struct Harness(EventLog, u64);
 
 impl Harness {
@@ -46,7 +46,7 @@ impl Harness {
         Harness(EventLog::new(Duration::from_millis(LEASE_MS)), 10_000)
     }
 
-    /// What is told when it stays like this for so long.
+    /// Samples `state` for `ms` and returns the logged lines.
     fn run_for(&mut self, ms: u64, state: &State, disconnected: &[u64]) -> Vec<String> {
         let mut lines = Vec::new();
         for _ in 0..(ms / 100).max(1) {
@@ -68,7 +68,7 @@ fn leader_change_is_logged_with_its_reason() {
         harness.run_for(500, &state(Some(2), 4), &[]),
         ["leader elected: 10.0.0.2:6379 in term 4"]
     );
-    // A moment without one is no news.
+    // A brief time without a leader is not logged.
     assert!(harness.run_for(100, &state(None, 5), &[]).is_empty());
     let text = "leader elected: this node in term 5, replacing 10.0.0.2:6379, which transferred leadership";
     assert_eq!(harness.run_for(500, &state(Some(1), 5), &[]), [text]);
@@ -132,7 +132,7 @@ fn membership_changes_are_logged_with_addresses() {
         MemberState { is_voter, ..member }
     };
     now.members.push(member(4, false));
-    // A new one has not answered yet.
+    // The new member has not responded yet.
     now.members[3].is_reachable = false;
     assert_eq!(
         harness.run_for(200, &now, &[]),

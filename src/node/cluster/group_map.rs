@@ -1,9 +1,9 @@
-//! What a node knows of all groups of a partitioned cluster.
+//! A node's routing map of all groups of a partitioned cluster.
 //!
-//! An outdated map costs a detour, never a wrong reply. Of two reports about a group the one of the higher epoch counts,
-//! and then the younger one. A group's slots reach up to the next group's first one.
+//! An outdated map costs an extra hop, never a wrong reply. Of two reports about a group, the higher epoch wins, and
+//! then the newer report. A group's slots extend to the next group's first slot.
 //!
-//! A group is passed on and stored only once its split is final. So a map never lists a group that does not exist.
+//! A group is gossiped and stored only once its split is final. So a map never lists a group that does not exist.
 //!
 //! | encoding | |
 //! |---|---|
@@ -39,7 +39,7 @@ impl GroupMap {
         self.groups.is_empty()
     }
 
-    /// Counts the groups that have come, gone or been replaced.
+    /// Counts how often a group was added, removed or replaced.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -80,7 +80,7 @@ impl GroupMap {
         }
     }
 
-    /// Takes a report, unless a later one is known. One without a leader only introduces a group, or its next epoch.
+    /// Stores a report, unless a newer one is known. A report without a leader only adds a group, or its next epoch.
     pub fn merge(&mut self, report: GroupView) {
         let id = report.slots.start;
         let rank = |group: &GroupView| (!group.is_undecided, group.epoch);
@@ -111,7 +111,7 @@ impl GroupMap {
         })
     }
 
-    /// The epoch of such a group.
+    /// The epoch of a group whose split is final.
     pub fn epoch(&self, id: u16) -> Option<u32> {
         let (group, _) = self.groups.get(&id)?;
         (!group.is_undecided).then_some(group.epoch)
@@ -127,7 +127,7 @@ impl GroupMap {
         epochs.max().unwrap_or(0)
     }
 
-    /// Node `leader` has turned out not to lead group `id`, or cannot be reached.
+    /// Clears the leader of group `id` if it is `leader`, which has stepped down or is unreachable.
     pub fn invalidate_leader(&mut self, id: u16, leader: u64) {
         if let Some((group, _)) = self.groups.get_mut(&id) {
             group.leader_id.take_if(|known| *known == leader);
@@ -144,14 +144,14 @@ impl GroupMap {
         }
     }
 
-    /// The leader of a group, if it was heard of lately.
+    /// The leader of a group, if its report is recent.
     pub fn leader(&self, id: u16) -> Option<&MemberView> {
         let (group, since_ms) = self.groups.get(&id)?;
         let age_ms = group.age_ms? + clock::monotonic_ms().saturating_sub(*since_ms);
         group.leader().filter(|_| age_ms < GROUP_DOWN_AFTER_MS)
     }
 
-    /// Whether a group has ever been heard of with a leader. Its fork entry is committed then.
+    /// Whether a group was ever reported with a leader, which implies that its fork entry is committed.
     pub fn has_had_leader(&self, id: u16) -> bool {
         let known = self.groups.get(&id);
         known.is_some_and(|(group, _)| group.age_ms.is_some())
@@ -181,7 +181,7 @@ impl GroupMap {
         self.groups.keys().copied()
     }
 
-    /// What is known of a group now.
+    /// The latest report of a group, aged to the present.
     pub fn report(&self, id: u16) -> Option<GroupView> {
         let (group, since_ms) = self.groups.get(&id)?;
         let mut group = group.clone();
@@ -201,7 +201,7 @@ impl GroupMap {
         self.ids().filter_map(|id| self.report(id)).collect()
     }
 
-    /// The map without what changes from moment to moment: what a node keeps across restarts.
+    /// Encodes the map without its volatile fields, to persist it across restarts.
     pub fn seeds(&self) -> Vec<u8> {
         let seed = |(id, (group, _)): (&u16, &(GroupView, u64))| GroupView {
             members: group.members.iter().map(without_volatile_fields).collect(),

@@ -1,12 +1,12 @@
-//! How a node becomes a member of a cluster: who it is, where it is reached, whom it asks.
+//! How a node becomes a member of a cluster: its id, its address, bootstrap and join requests.
 //!
-//! Several nodes may start a cluster together. The one whose address sorts first, witnesses left out, begins the
-//! group, once it has heard of as many nodes as are expected. The others hear of it when they are sent its log. Every other
-//! node asks to be admitted, again and again, until it is told that it was, or sees itself among the voters:
-//! whatever fails in between, the next attempt finishes it.
+//! Several nodes may start a cluster together. The data node whose address sorts first bootstraps the group once the
+//! expected number of nodes respond. Those nodes learn of it when they receive its log. Every other node repeats its
+//! join request until the request is accepted or the node sees itself among the voters, so the next attempt completes a
+//! join that failed midway.
 //!
-//! A node asks for a vote only until its first join has finished, which the meta store records. After that its role is
-//! the operator's decision: a restart updates at most its address and zone.
+//! A node asks to be promoted only until its first join has finished, which the meta store records. After that its role
+//! is the operator's decision: a restart updates at most its address and zone.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -37,24 +37,23 @@ use super::{membership_rpc, removal, rpc, withheld_vote};
 /// Key of the node's id in the meta store.
 pub const NODE_ID: &str = "node-id";
 
-/// Key of whether this node's first join is unfinished: one byte, 1 if so.
+/// Key in the meta store: one byte, 1 while this node's first join is unfinished.
 const JOINING: &str = "joining";
 
-/// Key of whether this node is a witness: one byte, 1 if so.
+/// Key in the meta store: one byte, 1 if this node is a witness.
 const WITNESS: &str = "witness";
 
 /// Ids fit into a double, so that every client can read them.
 const ID_BITS: u32 = 53;
 
-/// How often a node that is not where it wants to be asks again.
+/// Interval between attempts to join or to catch up.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// After how many tries it says in the log that it still waits, and how often from then on.
+/// The attempt at which a node first logs that it is still waiting to join, and the attempts between such lines.
 const LOG_FIRST_ATTEMPT: u32 = 10;
 const LOG_EVERY_ATTEMPTS: u32 = 50;
 
-/// How often a change of the cluster is asked of whoever leads, and the pause between: a new leader
-/// is known within an election or two.
+/// Retry limit and delay for a cluster change. Together they allow for an election or two.
 const CHANGE_TRIES_MAX: usize = 50;
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -62,24 +61,24 @@ const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// have heard from the new one.
 const NO_LEADER_TRIES_MAX: usize = 20;
 
-/// Why a change of the cluster was not made.
+/// Why a cluster change failed.
 pub enum ChangeFailure {
-    /// Another node leads by now, or another change is under way: it may be asked for again.
+    /// The leader has changed, or another change is in progress.
     Retryable,
-    /// For whoever asked.
+    /// The error to send to the client.
     Refused(Error),
 }
 
-/// How a node begins that has no log yet.
+/// How a node without a log finds its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapMode {
-    /// A cluster of its own.
+    /// Bootstrap a single-node cluster.
     Standalone,
-    /// With these, itself among them, so many of them at first.
+    /// Bootstrap with these peers, this node included, once the given number of them respond.
     StaticPeers(Vec<NodeAddress>, usize),
-    /// In the cluster that one of these belongs to.
+    /// Join the cluster of one of these nodes.
     Join(Vec<NodeAddress>),
-    /// With whom `discover` finds, so many of them at first.
+    /// Bootstrap with this many nodes, found through `discover`.
     Discovery(usize),
 }
 
@@ -98,10 +97,10 @@ impl BootstrapMode {
     }
 }
 
-/// The id of this node, drawn at its first start.
+/// Loads this node's id, or generates and persists one at the first start.
 ///
 /// # Errors
-/// Where it cannot be kept, or what is kept is no id.
+/// If the id cannot be persisted, or the stored one is invalid.
 pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
     if let Some(bytes) = meta.get(NODE_ID) {
         let id = bytes.try_into().map(u64::from_le_bytes);
@@ -115,11 +114,11 @@ pub async fn load_node_id(meta: &Meta) -> Result<u64, Fatal> {
     Ok(id)
 }
 
-/// Keeps that this node is another one from now on, and that it lacks nothing. A group of a partitioned cluster has
-/// that cluster's id, by which the other groups know it; otherwise the cluster is a new one.
+/// Persists a new node id and clears the withheld-vote flag. A group of a partitioned cluster keeps the `cluster` id,
+/// by which the other groups recognize it; otherwise a new cluster id is generated.
 ///
 /// # Errors
-/// As the disk.
+/// If the meta store cannot be written.
 pub async fn reset_identity(meta: &Meta, node_id: u64, cluster: Option<u64>) -> io::Result<()> {
     withheld_vote::clear(meta).await?;
     cluster_id::replace(meta, cluster.unwrap_or_else(generate_id)).await?;
@@ -131,7 +130,7 @@ pub fn generate_id() -> u64 {
     (generated >> (64 - ID_BITS)).max(1)
 }
 
-/// This node as a member. One that is not reached by others stays alone.
+/// Returns this node's member record. Without an `address` the node stays standalone.
 ///
 /// # Errors
 /// As [`load_node_id`].
@@ -149,10 +148,10 @@ pub async fn local_member(
     })
 }
 
-/// Keeps whether a node is a witness that has no log yet and is to begin so. That never changes.
+/// Persists the witness flag of a node without a log, for which `mode` is set. Later starts must match the flag.
 ///
 /// # Errors
-/// Where it is not what it was, or that cannot be kept; where a witness is to be alone.
+/// If the flag has changed or cannot be persisted, or if a witness would start standalone.
 pub async fn check_witness_flag(
     meta: &Meta,
     config: &Config,
@@ -182,16 +181,16 @@ pub async fn check_witness_flag(
     )))
 }
 
-/// Whether the node to which this belongs keeps no data.
+/// Whether the meta store belongs to a witness.
 pub fn was_witness(meta: &Meta) -> bool {
     meta.get(WITNESS).is_some_and(|byte| byte == [1])
 }
 
-/// Where this node is reached: as announced, else where it listens. `None` where no port is left
-/// for its peers: it stays alone.
+/// Returns the announced address, or else the listening address. Returns `None` if there is no peer port, in which case
+/// the node stays standalone.
 ///
 /// # Errors
-/// Where it is to start a cluster and is not among its nodes.
+/// If `cluster-peers` is set and does not list this node.
 pub fn advertised_address(config: &Config) -> Result<Option<NodeAddress>, Fatal> {
     let Some(peer_port) = config.peer_port() else {
         return Ok(None);
@@ -210,8 +209,7 @@ pub fn advertised_address(config: &Config) -> Result<Option<NodeAddress>, Fatal>
     Ok(Some(address))
 }
 
-/// The first address it listens at that others can use; this machine's name where it listens at
-/// all of them.
+/// The first bind address, or the host name if that address is a wildcard.
 fn reachable_host(config: &Config) -> String {
     let bind = config.bind();
     let host = bind
@@ -228,40 +226,40 @@ fn hostname() -> Option<String> {
     Some(name.trim().to_string()).filter(|name| !name.is_empty())
 }
 
-/// A node's dealings with its cluster. Lives on the Raft core.
+/// This node's membership state and its operations on the cluster. Lives on the Raft core.
 pub struct Cluster {
     pub rpc: Rc<Rpc>,
     pub local: Member,
     pub address: NodeAddress,
-    /// It has begun without any data.
+    /// This node started without any data.
     pub is_new: bool,
     pub meta: Rc<Meta>,
     pub cluster_id: Rc<ClusterId>,
-    /// What finds other nodes, where `discover` says so.
+    /// Peer discovery, if `discover` is set.
     pub finder: Option<PeerDiscovery>,
     pub promise: Promise,
-    /// Why the last node that did not answer did not, until it was told.
+    /// The last failure of a join or bootstrap attempt, kept until it is logged.
     pub last_join_error: RefCell<Option<String>>,
     pub join_options: JoinOptions,
     pub map: Rc<RefCell<GroupMap>>,
     pub partitioner: OnceCell<Weak<dyn Partitioner>>,
     /// Until when a peer counts as withholding its vote, on the steady clock.
     pub peer_withholds_until_ms: Cell<u64>,
-    /// A version that the first group is known to have reached, and that every node has therefore spoken.
+    /// A cluster version that the first group is known to have reached, which every node therefore supports.
     pub first_group_version: Cell<u16>,
     pub bootstrap_guard: BootstrapGuard,
 }
 
-/// What a node that asks for a place says about it.
+/// The options of a join request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JoinOptions {
-    /// It was told which node to ask, and so which group it is for.
+    /// The node was started with `--join`, which selects its group.
     pub names_group: bool,
-    /// It is not to be promoted.
+    /// The node must not be promoted.
     pub is_learner: bool,
-    /// It has joined before, and stays a voter or a learner.
+    /// The node has joined before, and stays a voter or a learner.
     pub keeps_role: bool,
-    /// Its first join is unfinished, and it knows of no committed entry that lists it.
+    /// The node's first join is unfinished, and it knows of no committed entry that lists it.
     pub repeats_join: bool,
 }
 
@@ -282,9 +280,9 @@ fn is_join_unfinished(meta: &Meta) -> bool {
     meta.get(JOINING).is_some_and(|byte| byte == [1])
 }
 
-/// What handles partitioning (`node/groups`).
+/// The interface to partitioning (`node/groups`).
 pub trait Partitioner {
-    /// Answers a call of another node, as [`PeerHandler::call`](crate::raft::PeerHandler::call) does.
+    /// Serves an RPC from another node, as [`PeerHandler::call`](crate::raft::PeerHandler::call) does.
     fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes>;
 
     /// `RAFT SPLIT`, on the leader.
@@ -309,7 +307,7 @@ pub trait Partitioner {
 }
 
 impl Cluster {
-    /// Answers the other nodes from now on, and brings this one to where it is to be.
+    /// Starts serving peer RPCs, and spawns the tasks that bootstrap or join the cluster.
     pub fn start(self: Rc<Self>, mode: BootstrapMode, withholds_vote: bool) {
         let handler = Rc::new(MembershipRpc(self.clone()));
         self.rpc.transport.serve(&self.rpc.group, handler);
@@ -325,7 +323,7 @@ impl Cluster {
         self.partitioner.get()?.upgrade()
     }
 
-    /// Brings this node to where it is to be, however long that takes.
+    /// Bootstraps or joins the cluster, retrying without a time limit.
     async fn ensure_membership(self: Rc<Self>, mode: BootstrapMode) {
         let mut attempts = 0;
         self.record_joining(!self.join_options.keeps_role).await;
@@ -347,7 +345,7 @@ impl Cluster {
     }
 
     async fn retry_until_joined(&self, mode: &BootstrapMode, attempts: &mut u32) {
-        // The entry that lists a joining node may yet be truncated, and a node outside the membership is not told.
+        // The entry that lists a joining node may yet be truncated, and a node outside the membership is not notified.
         let may_be_truncated = || {
             let group = &self.rpc.group;
             let is_running = group.state().role != Role::Down;
@@ -365,7 +363,7 @@ impl Cluster {
                 }
                 BootstrapMode::Join(members) => self.request_join(members).await,
             };
-            // Whoever takes it out again from now on means it.
+            // Any later removal is deliberate, so do not join again.
             if is_admitted {
                 return;
             }
@@ -379,7 +377,7 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is a member at its address; one that is to be a voter, a voter.
+    /// Whether this node is a member with its current address, and a voter if it should be one.
     fn has_joined(&self) -> bool {
         let state = self.rpc.group.state();
         let is_local_member = |one: &MemberState| {
@@ -390,7 +388,7 @@ impl Cluster {
         state.role == Role::Down || state.members.iter().any(is_local_member)
     }
 
-    /// Begins a cluster, or asks for a place in the one that there is. Answers whether it was taken in.
+    /// Bootstraps a cluster with `peers`, or asks to join theirs. Returns whether a join request was accepted.
     async fn bootstrap_with_peers(&self, peers: &[NodeAddress], expected: usize) -> bool {
         if self.rpc.group.state().members.is_empty() {
             let mut responses = Vec::new();
@@ -400,7 +398,7 @@ impl Cluster {
                 }
             }
             if responses.iter().all(|(_, hello)| !hello.is_member) {
-                // Those before this one can be none to begin: a witness cannot lead.
+                // This node bootstraps only if all peers that sort before it are witnesses, which cannot lead.
                 let is_witness = |peer: &NodeAddress| {
                     { responses.iter() }.any(|(other, hello)| *other == peer && hello.is_witness)
                 };
@@ -421,7 +419,7 @@ impl Cluster {
         self.request_join(peers).await
     }
 
-    /// Begins a cluster of `voters`, unless this node was taken into another meanwhile.
+    /// Bootstraps a cluster of `voters`, unless another cluster has added this node in the meantime.
     pub(super) async fn bootstrap(&self, voters: &[Member]) -> Result<(), Fatal> {
         if !self.bootstrap_guard.may_bootstrap().await {
             return Ok(());
@@ -434,7 +432,7 @@ impl Cluster {
             }
             Err(error) => {
                 tracing::debug!("bootstrap failed on this node: {error}");
-                // Whether it has begun is not known where the group failed at it.
+                // After any other error, the bootstrap may have taken effect.
                 if matches!(error, ChangeError::Invalid(_)) {
                     self.cluster_id.roll_back().await?;
                 }
@@ -443,8 +441,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks the leader, as far as it is known here, then `others`, to make this node a member at its
-    /// address. Answers whether that was done.
+    /// Sends a join request to the known leader, then to `others`. Returns whether it was accepted.
     pub(super) async fn request_join(&self, others: &[NodeAddress]) -> bool {
         // The entry that added this node may have been lost in the crash that interrupted its join. Without any
         // applied state it is as good as empty: the leader replaces whatever differs in its log.
@@ -472,7 +469,7 @@ impl Cluster {
             let Some(mut response) = self.call_peer(to, request.clone()).await else {
                 continue;
             };
-            // A member that does not lead says who does.
+            // A follower redirects to the leader.
             if let Some(leader) = rpc::redirect_target(&response) {
                 match self.call_peer(&leader, request.clone()).await {
                     Some(redirected) => response = redirected,
@@ -489,8 +486,8 @@ impl Cluster {
         false
     }
 
-    /// Makes a node a member at its address, on the leader. Where a new one is at the address of another, that has
-    /// lost its data, id and all: it goes.
+    /// Handles a join request on the leader. If a new node has the address of a member, that member has lost its data
+    /// and its id, and is replaced.
     pub async fn admit(&self, node: Member, is_new: bool, options: JoinOptions) -> Bytes {
         let is_unknown = self.rpc.group.is_leader() && !self.rpc.group.replicates_to(node.id);
         // A leader that has just restarted learns of the other groups by replaying its log.
@@ -500,7 +497,7 @@ impl Cluster {
         if let Some(address) = self.other_group_of(&node) {
             return rpc::not_leader(Some(&address.to_string()));
         }
-        // It has applied state, which must be a prefix of this group's log.
+        // The node has applied state, which must be a prefix of this group's log.
         let is_repeating = is_unknown && options.repeats_join && !is_new;
         if is_repeating && let Err(reason) = self.check_history(&node).await {
             return rpc::error(&reason);
@@ -557,7 +554,7 @@ impl Cluster {
                 node.address
             )));
         }
-        // The node may have been a member of one of them.
+        // The node may have been a member of a group that is not known yet.
         let lacks_groups = self.partitioner().is_some_and(|one| one.lacks_groups());
         if lacks_groups && known.or(predecessor).is_none() {
             return Err(ChangeError::Timeout(format!(
@@ -565,7 +562,7 @@ impl Cluster {
                 node.address
             )));
         }
-        // Its command line still names the group that it joined as a learner.
+        // The node's command line still names the group that it joined as a learner.
         let left_for = self
             .partitioner()
             .and_then(|one| one.left_for(&node.address));
@@ -611,7 +608,7 @@ impl Cluster {
         }
     }
 
-    /// Whether it is this node that answers at its address.
+    /// Whether `node` itself responds at its address.
     async fn is_at_address(&self, node: &Member) -> bool {
         let hello = match node.address.parse() {
             Ok(address) if node.id != self.local.id => self.identify(&address).await,
@@ -628,11 +625,11 @@ impl Cluster {
         }
     }
 
-    /// Carries out `change`, the words behind `RAFT`, here or on the leader. A leader that is to go
-    /// hands over first: then on the one that follows it.
+    /// Executes `change`, the arguments of `RAFT`, locally or on the leader. A leader that is being removed first
+    /// transfers leadership, and the change is retried on its successor.
     ///
     /// # Errors
-    /// Why it was not made, for whoever asked.
+    /// The error reply for the client.
     pub async fn change(&self, change: &str) -> Result<(), Error> {
         for attempts in 0..CHANGE_TRIES_MAX {
             if self.rpc.group.leader().is_some() || attempts >= NO_LEADER_TRIES_MAX {
@@ -680,7 +677,7 @@ impl Cluster {
         }
     }
 
-    /// Who the node at an address is; `None` where none answers.
+    /// Sends `hello` to `address`. Returns `None` if no node responds.
     pub async fn identify(&self, address: &NodeAddress) -> Option<HelloResponse> {
         let response = self
             .call_peer(address, Bytes::from_static(&[HELLO]))
@@ -688,7 +685,7 @@ impl Cluster {
         membership_rpc::decode_hello(&response)
     }
 
-    /// What a node answers; where it does not, why is kept in `last_join_error`.
+    /// Sends a request to a peer. Records a failure in `last_join_error`.
     pub(super) async fn call_peer(&self, node: &NodeAddress, request: Bytes) -> Option<Bytes> {
         let response = self.rpc.transport.call(node, request).await;
         let response = response
@@ -698,8 +695,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// The lowest version that every member of every group speaks; `None` where one does not answer. Other groups
-    /// count because a group refuses connections with nodes that do not speak its version.
+    /// The newest version that every member of every group supports; `None` if one does not respond. Other groups count
+    /// because a group rejects connections from nodes that do not support its version.
     pub async fn common_version(&self, catalog_version: u16, is_partitioned: bool) -> Option<u16> {
         if self.first_group_version.get() > catalog_version {
             return Some(self.first_group_version.get());

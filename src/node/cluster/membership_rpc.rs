@@ -1,10 +1,10 @@
 //! Membership RPCs: their wire format and their handlers.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
 //! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
 //! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group + 8 if it keeps its role + 16 if it repeats an uncommitted join, length of its zone u8, its zone, its address | 0 it is a member, or an error as in `rpc` |
-//! | 17 admit as a learner | as for 4, which an older leader would take it for otherwise | 0 it is a member, or an error |
+//! | 17 admit as a learner | as for 4; a separate code, because an older leader would ignore a flag | 0 it is a member, or an error |
 //! | 80 to 89 | see `node/groups` | |
 //! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
 //! | 42 | see `bootstrap` | |
@@ -33,14 +33,14 @@ const ADMIT_LEARNER: u8 = 17;
 pub const CHANGE: u8 = 5;
 pub const LOG_END: u8 = 9;
 
-/// A node's reply to `hello`.
+/// A node's response to `hello`.
 pub struct HelloResponse {
     pub node_id: u64,
-    /// It belongs to some cluster, this one or another.
+    /// The node belongs to a cluster, not necessarily this one.
     pub is_member: bool,
-    /// 0: it does not know.
+    /// 0 if unknown.
     pub cluster_id: u64,
-    /// The newest version of a cluster that it speaks.
+    /// The newest cluster version that the node supports.
     pub supported_version: u16,
     pub is_witness: bool,
     pub zone: String,
@@ -58,7 +58,6 @@ impl HelloResponse {
     }
 }
 
-/// Who a node is, as its answer says.
 pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
     let mut response = rpc::parse_ok(response)?;
     Some(HelloResponse {
@@ -71,7 +70,7 @@ pub fn decode_hello(response: &[u8]) -> Option<HelloResponse> {
     })
 }
 
-/// A node's reply to `log end`.
+/// A node's response to `log end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogEnd {
     /// `None` if its log is empty.
@@ -96,7 +95,7 @@ pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
     })
 }
 
-/// Of who asks to be admitted: it has begun without data; it is a witness.
+/// Flags of a join request. `NEW`: the node started without data.
 const NEW: u8 = 1;
 const WITNESS: u8 = 2;
 const NAMES_GROUP: u8 = 4;
@@ -104,7 +103,6 @@ const NAMES_GROUP: u8 = 4;
 const KEEPS_ROLE: u8 = 8;
 const REPEATS_JOIN: u8 = 16;
 
-/// The request of a node that asks to be admitted.
 pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) -> Bytes {
     let flags = [
         (is_new, NEW),
@@ -128,7 +126,7 @@ pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) ->
     request.freeze()
 }
 
-/// Who asks to be admitted, and whether it has begun without data.
+/// Returns the joining node, whether it started without data, and its options.
 pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinOptions)> {
     let (id, rest) = request.get(1..)?.split_first_chunk::<8>()?;
     let ([flags, length], rest) = rest.split_first_chunk::<2>()?;

@@ -1,7 +1,7 @@
-//! This node among others: how it becomes a member, what nodes ask of each other beside Raft's own
-//! requests, how a node sees its cluster.
+//! Cluster management: bootstrap, membership changes, the RPCs that nodes exchange in addition to Raft's, and this
+//! node's view of the cluster.
 //!
-//! All of it lives on the Raft core, but for the view, which is plain data.
+//! Everything here runs on the Raft core, except the view, which is plain data.
 //!
 //! Not done here: Raft, and the connections between nodes (`crate::raft`).
 

@@ -1,9 +1,9 @@
-//! Which members are there. The leader hears of all; a follower hears of its leader, which it asks about the
-//! others.
+//! Member reachability. The leader is in contact with all members. A follower is in contact only with the leader, and
+//! queries it about the others.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
-//! | 12 who is there | | 0, ids of the members that the leader reaches, itself among them: u64 each |
+//! | 12 presence | | 0, ids of the members that the leader reaches, itself among them: u64 each |
 
 use std::time::Duration;
 
@@ -20,14 +20,13 @@ use super::view::ClusterView;
 pub const PRESENCE: u8 = 12;
 
 impl Rpc {
-    /// Whether a member of which this node hears is there. One whose process ended is gone at once; one whose
-    /// machine or network failed, after an election timeout.
+    /// Whether a member is connected and responsive. A process exit shows at once; a machine or network failure after
+    /// an election timeout.
     pub fn is_reachable(&self, member: &MemberState) -> bool {
         member.is_reachable && self.transport.is_connected(member.member.id)
     }
 
-    /// Completes a follower's view by what its leader says of the others. Where that says nothing in time, they
-    /// stay as they are.
+    /// Fills in a follower's view with the reachability that the leader reports. Leaves it unchanged on a timeout.
     pub async fn fetch_presence(&self, view: &mut ClusterView) {
         let (local_id, is_leader) = (view.node_id, view.is_leader());
         let Some(leader) = view.leader().filter(|_| !is_leader) else {
@@ -50,7 +49,6 @@ impl Rpc {
         }
     }
 
-    /// The answer to [`PRESENCE`].
     pub(super) fn handle_presence(&self) -> Bytes {
         if !self.group.status().leads {
             return rpc::not_leader(None);

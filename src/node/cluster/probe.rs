@@ -1,4 +1,4 @@
-//! Asks the members of a cluster, by their addresses, whether they are there: for a node that does not run.
+//! Probes the members of a cluster by address, on behalf of a node whose Raft group is not running.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +12,14 @@ use super::membership_rpc::{HELLO, LOG_END};
 pub use super::membership_rpc::{HelloResponse, LogEnd};
 use super::{membership_rpc, rpc};
 
-/// For how long a member is asked that does not answer, and the pause between.
+/// How long an unresponsive member is retried, and the delay between attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Where a member's log ends, and whether it votes.
 ///
 /// # Errors
-/// Why it counts as gone: nobody answers there, or another node does.
+/// If no node responds at the member's address, or a different node does.
 pub async fn log_end_of(transport: &Transport, member: &Member) -> Result<LogEnd, String> {
     let address: NodeAddress = member.address.parse()?;
     let started = Instant::now();
@@ -54,10 +54,10 @@ async fn query_log_end(
     end.map(Ok).ok_or_else(invalid_response)
 }
 
-/// Who the node at an address is.
+/// Identifies the node at `address`.
 ///
 /// # Errors
-/// None answers.
+/// If no valid response arrives.
 pub async fn hello(
     transport: &Transport,
     address: &NodeAddress,

@@ -61,7 +61,7 @@ pub fn digest(view: &ClusterView) -> Reply<'static> {
     ])
 }
 
-/// What this node does.
+/// This node's role, as replies show it.
 pub fn local_role(view: &ClusterView) -> String {
     let is_witness = view.own().is_some_and(|own| own.is_witness);
     match view.role {
@@ -70,7 +70,7 @@ pub fn local_role(view: &ClusterView) -> String {
     }
 }
 
-/// What a member does, as far as this node can tell.
+/// A member's role, as far as this node knows.
 fn role_of(view: &ClusterView, member: &MemberView) -> String {
     match member {
         _ if member.id == view.node_id => local_role(view),
@@ -159,7 +159,7 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
         let others = view
             .members_with_data()
             .filter(|member| member.id != view.node_id);
-        // As in Redis, a replica that is gone is not in the list.
+        // As in Redis, a disconnected replica is not listed.
         let others: Vec<&MemberView> = others.filter(|member| member.reachable).collect();
         add("role", "master".into());
         add("connected_slaves", others.len().to_string());
@@ -209,7 +209,7 @@ pub fn replication_fields(view: &ClusterView) -> Fields {
     add("master_replid2", format_node_id(0));
     add("master_repl_offset", own_offset.to_string());
     add("second_repl_offset", "-1".into());
-    // The log is the backlog: what it still has can be sent to a follower that comes back.
+    // The log serves as the backlog: a returning follower can be sent any entry that is not purged.
     add("repl_backlog_active", "1".into());
     let first = view.indexes.purged + 1;
     add("repl_backlog_first_byte_offset", first.to_string());

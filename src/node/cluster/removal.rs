@@ -2,7 +2,7 @@
 //! witness has seen entries that no reachable node has, so none can be elected. The node queries its peers and
 //! logs the cause, which nothing else would reveal.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
 //! | 23 am I a member | node id u64, cluster id u64 | 0, 1 if the node is a member; or an error as in `rpc` |
 
@@ -19,11 +19,10 @@ use super::rpc;
 
 pub const IS_MEMBER: u8 = 23;
 
-/// How often a node looks whether it hears a leader.
+/// How often a node checks that it has a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-/// Says once why this node hears no leader, where the others know it. A node that has stopped is not kept by
-/// this.
+/// Logs once why this node has no leader, if its peers know. The weak reference lets a stopped node be dropped.
 pub async fn watch(cluster: Weak<Cluster>) {
     let mut logged = None;
     loop {
@@ -52,7 +51,7 @@ pub async fn watch(cluster: Weak<Cluster>) {
 }
 
 impl Cluster {
-    /// What the first of the others says that knows why this one hears no leader.
+    /// Asks the members whether this node still belongs to the cluster. Returns a log message if it does not.
     async fn removal_reason(&self) -> Option<String> {
         let mut request = BytesMut::new();
         request.put_u8(IS_MEMBER);
@@ -91,7 +90,7 @@ impl Cluster {
         None
     }
 
-    /// Whether a witness knows of more than all who are there and have data, in words.
+    /// Returns a log message if a witness's log is ahead of that of every reachable data node.
     async fn witness_ahead_reason(&self) -> Option<String> {
         let group = &self.rpc.group;
         let (mut witness_end, mut data_end) = (None, None);
@@ -116,7 +115,6 @@ impl Cluster {
         ))
     }
 
-    /// The answer to [`IS_MEMBER`].
     pub(super) fn handle_is_member(&self, request: &[u8]) -> Bytes {
         let mut numbers = request.get(1..).unwrap_or_default();
         let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {

@@ -1,11 +1,11 @@
-//! Replies of `CLUSTER` and `ROLE`: pure functions of a [`ClusterView`], in Redis' shapes.
+//! Replies of `CLUSTER` and `ROLE`: pure functions of a [`ClusterView`], in Redis' formats.
 //!
-//! To a cluster client each group is a shard: its leader has its slots, and the other members are replicas. While a
-//! group has no known leader, a member stands in for it, so that clients keep a node to talk to: in the group of the
-//! node that is asked, that node. It forwards, redirects or refuses as it can, and `CLUSTER INFO` says `fail`.
+//! To a cluster client each group is a shard: its leader owns its slots, and the other members are replicas. While a
+//! group has no known leader, a member is listed in its place, so that clients still have a node to talk to. In its own
+//! group the queried node lists itself. It then forwards, redirects or rejects requests, and `CLUSTER INFO` reports
+//! `fail`.
 //!
-//! A witness has no keys, so no client is sent there: it is a master without slots in `CLUSTER NODES`, and
-//! nowhere else.
+//! A witness has no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master without slots.
 
 use crate::node::raft_status::NodeStatus;
 use crate::resp::{Error, Reply};
@@ -14,7 +14,7 @@ use crate::slot::SLOTS;
 use super::topology::{GroupView, Topology};
 use super::view::{ClusterView, MemberView};
 
-/// What is asked of a [`ClusterView`].
+/// A command whose reply is built from a [`ClusterView`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterQuery {
     Role,
@@ -25,7 +25,7 @@ pub enum ClusterQuery {
     ClusterMyId,
     ClusterMyShardId,
     ClusterLinks,
-    /// The members that follow this one; `None`: an id that no node can have.
+    /// The replicas of the member with this id; `None` for an invalid id.
     ClusterReplicas(Option<u64>),
     RaftLeader,
     RaftState,
@@ -36,7 +36,7 @@ pub enum ClusterQuery {
 }
 
 impl ClusterQuery {
-    /// The answer. `now_ms` is the Unix time in ms.
+    /// Builds the reply. `now_ms` is Unix time.
     pub fn reply(
         self,
         view: &ClusterView,
@@ -87,12 +87,12 @@ pub fn map_reply<const N: usize>(fields: [(&str, Reply<'static>); N]) -> Reply<'
     )
 }
 
-/// An id as Redis writes those of nodes.
+/// Formats an id like a Redis node id: 40 hexadecimal digits.
 pub fn format_node_id(id: u64) -> String {
     format!("{id:040x}")
 }
 
-/// The id that is written so.
+/// The inverse of [`format_node_id`].
 pub fn parse_node_id(digits: &[u8]) -> Option<u64> {
     let digits = std::str::from_utf8(digits).ok()?;
     let is_valid = digits.len() == 40 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -100,7 +100,7 @@ pub fn parse_node_id(digits: &[u8]) -> Option<u64> {
     u64::try_from(id?.ok()?).ok()
 }
 
-/// The last entry that a member is known to have. Of others a follower knows nothing.
+/// The last log index that a member is known to have. A follower knows only its own.
 pub fn offset(view: &ClusterView, member: &MemberView) -> u64 {
     match member.matched_index {
         _ if member.id == view.node_id && view.is_leader() => view.indexes.last,
@@ -110,7 +110,7 @@ pub fn offset(view: &ClusterView, member: &MemberView) -> u64 {
     }
 }
 
-/// How a follower stands to its leader, in the words of Redis' `ROLE`.
+/// The state of a follower's link to its leader, as `ROLE` names it.
 fn link_state(view: &ClusterView) -> &'static str {
     match (view.leader(), view.leader_id) {
         (Some(_), _) => "connected",
@@ -189,7 +189,7 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
     )
 }
 
-/// Where clients reach a member, as an entry of `CLUSTER SLOTS`.
+/// A member's client endpoint, as an entry of `CLUSTER SLOTS`.
 fn endpoint(member: &MemberView) -> Reply<'static> {
     Reply::Array(vec![
         text(&member.address.host),
@@ -203,7 +203,7 @@ fn endpoint(member: &MemberView) -> Reply<'static> {
 struct Shard<'v> {
     view: &'v ClusterView,
     group: GroupView,
-    /// The member that stands as the owner of its slots.
+    /// The member listed as the owner of the group's slots.
     owner_id: Option<u64>,
 }
 
@@ -235,7 +235,7 @@ impl<'v> Shard<'v> {
         members.find(|member| Some(member.id) == self.owner_id)
     }
 
-    /// The others that have keys, in the order of their ids.
+    /// The data members other than the owner, ordered by id.
     fn replicas(&self) -> impl Iterator<Item = &MemberView> {
         let members = self.group.members_with_data();
         members.filter(|member| Some(member.id) != self.owner_id)
@@ -246,7 +246,7 @@ impl<'v> Shard<'v> {
         slots.map(|slot| Reply::Int(slot.into())).into()
     }
 
-    /// Its entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
+    /// The group's entry of `CLUSTER SLOTS`. As in Redis, replicas that are not reachable are left out.
     fn range(&self) -> Option<Reply<'static>> {
         let mut range = self.slots();
         range.push(endpoint(self.owner()?));
@@ -254,7 +254,7 @@ impl<'v> Shard<'v> {
         Some(Reply::Array(range))
     }
 
-    /// Its entry of `CLUSTER SHARDS`.
+    /// The group's entry of `CLUSTER SHARDS`.
     fn reply(&self) -> Option<Reply<'static>> {
         let members = std::iter::once(self.owner()?).chain(self.replicas());
         let nodes = members.map(|member| {
@@ -288,13 +288,13 @@ impl<'v> Shard<'v> {
         ]))
     }
 
-    /// Of another group without a leader, nothing is known to be up.
+    /// The members of another group count as down while it has no leader.
     fn is_up(&self, member: &MemberView) -> bool {
         let is_known = self.group.leader_id.is_some() || self.view.member(member.id).is_some();
         member.reachable && is_known
     }
 
-    /// Its lines of `CLUSTER NODES`.
+    /// The group's lines of `CLUSTER NODES`.
     fn nodes(&self, now_ms: u64) -> String {
         let members = self.group.members.iter();
         members
@@ -302,7 +302,7 @@ impl<'v> Shard<'v> {
             .collect()
     }
 
-    /// A member in the fields of Redis Cluster's configuration.
+    /// A member's line of `CLUSTER NODES`.
     fn node_line(&self, member: &MemberView, now_ms: u64) -> String {
         let (is_owner, is_myself) = (
             Some(member.id) == self.owner_id,
@@ -318,7 +318,7 @@ impl<'v> Shard<'v> {
             Some(id) if !is_owner && !member.is_witness => format_node_id(id),
             _ => "-".to_string(),
         };
-        // Of itself a node has no word, as in Redis.
+        // As in Redis, a node's own pong time is 0.
         let pong_ms = match member.last_contact_ms {
             Some(ago_ms) if !is_myself => now_ms.saturating_sub(ago_ms),
             _ => 0,
@@ -349,7 +349,7 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
     let links = view.connections.iter().map(|link| {
         let direction = if link.is_own { "to" } else { "from" };
         let created_ms = now_ms.saturating_sub(link.age_ms);
-        // What is to be sent is waited for only where there is something.
+        // A link waits for writability only while it has queued bytes.
         let events = if link.queued_bytes > 0 { "rw" } else { "r" };
         map_reply([
             ("direction", text(direction)),
@@ -363,7 +363,7 @@ fn links(view: &ClusterView, now_ms: u64) -> Reply<'static> {
     Reply::Array(links.collect())
 }
 
-/// `CLUSTER REPLICAS`: a line as of `CLUSTER NODES` for each.
+/// `CLUSTER REPLICAS`: one line per replica, in the format of `CLUSTER NODES`.
 fn replicas_of(shards: &[Shard<'_>], id: Option<u64>, now_ms: u64) -> Reply<'static> {
     let has_member = |shard: &&Shard<'_>| shard.group.members.iter().any(|one| Some(one.id) == id);
     let Some(shard) = shards.iter().find(has_member) else {

@@ -1,4 +1,4 @@
-//! Tests of the renderings, on a made view of three members and a learner.
+//! Tests of the replies, on a fixed view of three voters and a learner.
 
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::view::{ClusterCounters, ClusterView, DigestView, Indexes, MemberView};
@@ -9,7 +9,7 @@ use super::*;
 
 const NOW_MS: u64 = 1_000_000;
 
-/// Node 1 leads; it has not heard of 3 for long. Node 4 is a learner.
+/// Node 1 is the leader, node 3 is unreachable, and node 4 is a learner.
 pub fn leader_view() -> ClusterView {
     let member = |id: u64, address: &str, contact_ms: u64, matched: u64| MemberView {
         id,
@@ -84,14 +84,14 @@ pub fn follower_view() -> ClusterView {
     view
 }
 
-/// Node 2 while nobody leads.
+/// Node 2's view while there is no leader.
 pub fn leaderless_view() -> ClusterView {
     let mut view = follower_view();
     (view.leader_id, view.has_quorum, view.role) = (None, false, Role::Candidate);
     view
 }
 
-/// Node 2 when its leader has been silent for long.
+/// Node 2's view while its leader is unreachable.
 fn disconnected_view() -> ClusterView {
     let mut view = follower_view();
     view.has_quorum = false;
@@ -100,7 +100,7 @@ fn disconnected_view() -> ClusterView {
     view
 }
 
-/// A reply in RESP3, blanks for line ends.
+/// Encodes a reply in RESP3, with spaces for line ends.
 fn render(query: ClusterQuery, view: &ClusterView) -> String {
     let mut out = Vec::new();
     encode(
@@ -109,7 +109,7 @@ fn render(query: ClusterQuery, view: &ClusterView) -> String {
         &mut out,
     );
     let text = String::from_utf8(out).unwrap().replace("\r\n", " ");
-    // Ids of nodes shortened: all of theirs are small.
+    // Shorten the node ids, which are all small.
     text.replace(&"0".repeat(37), "")
 }
 
@@ -147,7 +147,7 @@ fn cluster_slots_assigns_all_slots_to_the_leader() {
         render(ClusterQuery::ClusterSlots, &follower_view()),
         format!("*1 *6 :0 :16383 {leader}{follower}{unreachable}{learner}")
     );
-    // Where nobody leads, the node asked stands in.
+    // Without a leader, the queried node lists itself as the owner.
     assert_eq!(
         render(ClusterQuery::ClusterSlots, &leaderless_view()),
         format!("*1 *6 :0 :16383 {follower}{leader}{unreachable}{learner}")
@@ -347,7 +347,7 @@ fn info_shows_raft() {
     assert!(leaderless.contains(&("raft_leader_id".to_string(), "-1".to_string())));
 }
 
-/// Nobody is sent to a witness: not by the leader, nor by the witness itself.
+/// Neither the leader nor the witness itself directs clients to a witness.
 #[test]
 fn witness_is_not_advertised_to_clients() {
     let mut view = leader_view();
@@ -369,7 +369,7 @@ fn witness_is_not_advertised_to_clients() {
     assert!(replication_fields(&view).contains(&slaves));
     let peers = render(ClusterQuery::RaftPeers, &view);
     assert!(peers.contains("$4 role $7 witness "), "{peers}");
-    // Without a leader, a node with keys stands in.
+    // Without a leader, a data node is listed as the owner.
     view.node_id = 2;
     (view.leader_id, view.has_quorum, view.role) = (None, false, Role::Follower);
     let slots = render(ClusterQuery::ClusterSlots, &view);

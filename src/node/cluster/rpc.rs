@@ -1,12 +1,12 @@
 //! RPCs between nodes besides Raft's own: forwarded batches, read indexes.
 //!
-//! | first byte of a call | then | answer |
+//! | first byte of the request | payload | response |
 //! |---|---|---|
-//! | 1 forward | term u64, 1 to be synced or 3 by every voter, batches laid out as an entry | 0 done |
+//! | 1 forward | term u64, 1 to sync or 3 to sync on every voter, batches laid out as an entry | 0 done |
 //! | 2 read index | the caller's leader: term u64, leader u64, if it knows one; then 1 for the time. Older versions omit either. | 0, index u64, the leader's Unix ms u64 if asked for |
 //! | 3 to 5, 9 | membership, see `membership_rpc` | |
-//! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, points: index u64, slice u64, digest |
-//! | 7 acks | ms to hold the answer u16, wants: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
+//! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, samples: index u64, slice u64, digest |
+//! | 7 acks | ms to hold the response u16, targets: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
 //! | 8 sync | index u64 | 0: applied that far, and on disk |
 //! | 10, 11, 14, 15 | pub/sub, see `pubsub::relay` | |
 //! | 12 | see `presence` | |
@@ -14,9 +14,9 @@
 //! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
 //! | 23 | see `removal` | |
 //! | 72 | see `eventual::sync` | |
-//! | 24 serve | client requests proxied by a degraded node, see `order::proxy` | 0, the replies |
+//! | 24 proxy | client requests proxied by a degraded node, see `order::proxy` | 0, the replies |
 //!
-//! All numbers are little-endian. An answer's first byte is 0, or an error:
+//! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
 //! | first byte | meaning |
 //! |---|---|
@@ -67,20 +67,18 @@ const NOT_LEADER: u8 = 1;
 const UNKNOWN: u8 = 2;
 const NO_REPLICAS: u8 = 4;
 
-/// Of a forward call: its batches are to be on disk; on every voter's.
+/// Flags of a forward request: sync the batches to disk; require that of every voter.
 const SYNC: u8 = 1;
 const ALL: u8 = 2;
 
-/// Of a read index call: the caller can read the leader's time after the index.
+/// Flag of a read index request: the caller accepts the leader's time after the index.
 const WITH_TIME: u8 = 1;
 
-/// How long an answer about digests is waited for: the next question comes a second later.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bytes of a forward call before its batches.
 const FORWARD_HEADER_BYTES: usize = 10;
 
-/// Forwards what this node cannot do locally.
+/// Sends and serves the RPCs between nodes. Lives on the Raft core.
 pub struct Rpc {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
@@ -97,7 +95,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Makes the calls that the sequencer has ready.
+    /// Sends the sequencer's pending forward, proxy and read index requests.
     pub fn run(self: &Rc<Self>) {
         if let Some(forward) = self.sequencer.take_forward() {
             let rpc = self.clone();
@@ -126,7 +124,7 @@ impl Rpc {
         }
     }
 
-    /// Finds out whether requests are late because the leader runs a long script. About ten times a second.
+    /// Checks whether requests are late because the leader runs a long script. Called about ten times a second.
     pub fn poll_leader_busy(self: &Rc<Self>) {
         let leader = self
             .sequencer
@@ -176,7 +174,7 @@ impl Rpc {
         }
     }
 
-    /// Has the leader serve the clients of this node.
+    /// Sends client requests to the leader for execution.
     async fn proxy(&self, call: ProxyCall) -> ProxyOutcome {
         let Some(leader) = self.group.address_of(call.leader) else {
             return ProxyOutcome::Refused;
@@ -195,7 +193,7 @@ impl Rpc {
         }
     }
 
-    /// Serves clients of another node.
+    /// Executes client requests that another node proxies.
     fn handle_proxy(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
         if !self.group.status().leads {
             return ready_response(not_leader(None));
@@ -217,8 +215,8 @@ impl Rpc {
         })
     }
 
-    /// An index such that reads which have come before may run once it is applied here; `None`
-    /// where nobody can tell.
+    /// Returns an index that must be applied locally before the reads received so far may run, or `None` if no leader
+    /// confirms one.
     pub async fn read_index(&self) -> Option<u64> {
         #[cfg(feature = "sim")]
         if rt::sim::has_bug(rt::sim::Bug::ReadWithoutIndex) {
@@ -253,7 +251,7 @@ impl Rpc {
         Some(index)
     }
 
-    /// Keeps an idle follower's view of the leader's clock current. About ten times a second.
+    /// Keeps an idle follower's view of the leader's clock current. Called about ten times a second.
     pub fn poll_leader_clock(self: &Rc<Self>) {
         let role = self.sequencer.raft_status().0.role;
         let is_follower = matches!(role, RaftRole::Follower { .. }) && !self.group.is_witness();
@@ -322,15 +320,15 @@ impl Rpc {
         self.digests.finish_comparison(&local, &peers);
     }
 
-    /// All digests that a node has kept.
+    /// Fetches all digest samples that a node retains.
     pub async fn digests_of(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
         let call = self.transport.call(node, digests::request_for_all(DIGESTS));
         let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
         digests::decode_samples(parse_ok(&response)?)
     }
 
-    /// Answers a call of another node. Its batches are taken before this returns: in the order of
-    /// arrival.
+    /// Serves an RPC from another node. Forwarded batches are submitted before this returns, which keeps them in
+    /// arrival order.
     pub fn serve(self: &Rc<Self>, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         match request.first() {
             Some(&FORWARD) => self.handle_forward(from, request),
@@ -380,7 +378,7 @@ impl Rpc {
             Some(parts) if !parts.is_empty() => parts,
             _ => return ready_response(error("truncated batches")),
         };
-        // A node that leaves in a split would not meet its batch in the log, and send it again to its new group.
+        // A node that leaves in a split would not find its batch in its log, and would resend it to its new group.
         let is_leaving = !self.group.replicates_to(from) || self.leaving.borrow().contains(&from);
         #[cfg(feature = "sim")]
         let is_leaving = is_leaving && !rt::sim::has_bug(rt::sim::Bug::LeaverForwards);
@@ -411,7 +409,7 @@ impl Rpc {
     }
 }
 
-/// Whom a node follows, as it says itself.
+/// Decodes the caller's current vote: its term and leader.
 fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
     let (term, leader) = bytes.split_first_chunk::<8>()?;
     Some(CurrentVote {
@@ -420,7 +418,7 @@ fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
     })
 }
 
-/// The answer of a node that does not lead, with the address of who does.
+/// The response of a node that is not the leader, with the leader's address if known.
 pub fn not_leader(address: Option<&str>) -> Bytes {
     let mut response = BytesMut::new();
     response.put_u8(NOT_LEADER);
@@ -428,7 +426,7 @@ pub fn not_leader(address: Option<&str>) -> Bytes {
     response.freeze()
 }
 
-/// Who leads, as an answer says.
+/// The leader's address in a [`not_leader`] response.
 pub fn redirect_target(response: &[u8]) -> Option<NodeAddress> {
     let address = response.strip_prefix(&[NOT_LEADER])?;
     std::str::from_utf8(address).ok()?.parse().ok()

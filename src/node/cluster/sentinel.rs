@@ -1,13 +1,12 @@
-//! Replies of `SENTINEL`: pure functions of a [`ClusterView`], in the shapes of Redis' Sentinel.
+//! Replies of `SENTINEL`: pure functions of a [`ClusterView`], in the formats of Redis' Sentinel.
 //!
-//! To a client that is set up for Sentinel, the leader is the one master that there is, under the name that
-//! `sentinel-master-name` gives it; the other members are its replicas, and every member is a Sentinel. Other
-//! names are unknown: some clients ask for a name, others look for it in a list of all, and both are
-//! to find the same.
+//! To a Sentinel client, the leader is the only master, named by `sentinel-master-name`. The other members are its
+//! replicas, and every member is a Sentinel. Any other name is unknown: some clients query a name and others search the
+//! list of masters, and both must get the same result.
 //!
-//! While no leader is known or heard, the last one is named, and marked as down, as Redis' Sentinel does it
-//! until another leads: clients count on being named somebody, and one (ioredis 5) ends for good when it
-//! hears of a new master while it is named nobody.
+//! While no leader is known or reachable, the last one is reported and flagged as down, as Redis Sentinel does during a
+//! failover. Clients expect an address, and ioredis 5 gives up permanently if it is notified of a new master while it
+//! gets none.
 
 use crate::raft::Role;
 use crate::resp::{Error, Reply};
@@ -15,7 +14,7 @@ use crate::resp::{Error, Reply};
 use super::reply::{format_node_id, map_reply, offset, text};
 use super::view::{ClusterView, MemberView};
 
-/// What is asked.
+/// A `SENTINEL` subcommand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SentinelQuery {
     /// `GET-MASTER-ADDR-BY-NAME`
@@ -31,7 +30,7 @@ pub enum SentinelQuery {
 }
 
 impl SentinelQuery {
-    /// The answer. `name` is what the leader is called.
+    /// Builds the reply. `name` is the master name.
     pub fn reply(self, view: &ClusterView, name: &str) -> Reply<'static> {
         match self {
             SentinelQuery::Address => match last_leader(view) {
@@ -62,12 +61,12 @@ fn last_leader(view: &ClusterView) -> Option<&MemberView> {
     view.leader().or(last)
 }
 
-/// Where clients reach a member.
+/// A member's client host and port.
 fn endpoint(member: &MemberView) -> [String; 2] {
     [member.address.host.clone(), member.address.port.to_string()]
 }
 
-/// Fields that every entry begins with. Redis gives all values as texts.
+/// Builds an entry from the common fields and `more`. As in Redis, all values are strings.
 fn entry(name: &str, member: &MemberView, kind: &str, more: &[(&str, String)]) -> Reply<'static> {
     let [host, port] = endpoint(member);
     let down = if member.reachable {
@@ -100,7 +99,7 @@ fn voters(view: &ClusterView) -> usize {
     view.members.iter().filter(|member| member.voter).count()
 }
 
-/// The leader; where there is none, the last one that was known or this node, marked as down.
+/// The leader's entry. Without a leader, that of the last known one or of this node, flagged as down.
 fn master(view: &ClusterView, name: &str) -> Reply<'static> {
     let Some(member) = last_leader(view).or_else(|| view.own()) else {
         return map_reply([
@@ -180,7 +179,7 @@ mod tests {
     use super::*;
     use crate::resp::{Protocol, encode};
 
-    /// The reply's texts, `name=value` where they are fields.
+    /// Encodes a reply in RESP2 and joins its lines with spaces, without the bulk lengths.
     fn render(query: SentinelQuery, view: &ClusterView) -> String {
         let mut bytes = Vec::new();
         encode(&query.reply(view, "mymaster"), Protocol::Resp2, &mut bytes);

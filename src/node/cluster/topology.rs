@@ -13,25 +13,25 @@ pub struct GroupView {
     pub slots: SlotRange,
     /// See `raft/lineage.rs`.
     pub epoch: u32,
-    /// A split has named it, and may yet be aborted. Only nodes that have met that split know it.
+    /// The split that creates this group may still be aborted. Only nodes that have seen the split know the group.
     pub is_undecided: bool,
     pub term: u64,
-    /// `None` while it has no quorum, or is silent.
+    /// `None` while the group has no quorum or does not report.
     pub leader_id: Option<u64>,
     pub members: Vec<MemberView>,
-    /// Of its keyspace, in all databases.
+    /// Number of keys, in all databases.
     pub keys: u64,
     pub bytes: u64,
-    /// Of its copy of the shared catalog.
+    /// Revision of the group's copy of the shared catalog.
     pub revision: u64,
-    /// How long ago it was last known to have a leader; `None`: never.
+    /// Time since the group was last known to have a leader; `None` if it never was.
     pub age_ms: Option<u64>,
 }
 
-/// What a node knows of the partitioning, beside its [`ClusterView`].
+/// A node's view of the partitioning, which complements its [`ClusterView`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
-    /// This node's group. Its members and its leader are the view's to say.
+    /// This node's group. Its members and leader come from the [`ClusterView`].
     pub local: GroupView,
     pub others: Vec<GroupView>,
     /// Members of this node's group that a split has moved to another.
@@ -40,11 +40,12 @@ pub struct Topology {
     pub is_bootstrapping: bool,
     /// A split has left keys of another group here.
     pub has_unowned_keys: bool,
-    /// The slots that this node's log gives to its group, whatever other groups say. `None`: it has none yet.
+    /// The slots that the local log assigns to this group, regardless of other groups' reports; `None` if it has none
+    /// yet.
     pub owned: Option<SlotRange>,
     /// A split from or to this group waits for its decision.
     pub is_split_undecided: bool,
-    /// Of the shared catalog.
+    /// Digest of the shared catalog.
     pub catalog_digest: u64,
 }
 
@@ -113,7 +114,7 @@ impl Topology {
         Reply::Array(self.groups(view).into_iter().map(group).collect())
     }
 
-    /// Its fields of `INFO cluster`.
+    /// The partitioning fields of `INFO cluster`.
     pub fn fields(&self, view: &ClusterView) -> Fields {
         let groups = self.groups(view);
         let flag = |is_set: bool| u8::from(is_set).to_string();

@@ -1,7 +1,6 @@
-//! How a node sees its cluster: what `RAFT`, `CLUSTER`, `ROLE` and `INFO` are answered from.
+//! A node's view of its cluster: the source of the replies to `RAFT`, `CLUSTER`, `ROLE` and `INFO`.
 //!
-//! Plain data, made on the Raft core at the moment it was asked for; what it says of other nodes
-//! is what this one last heard of them.
+//! A view is plain data, built on the Raft core on request. It describes other nodes as of the last contact.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,34 +12,34 @@ use crate::slot::SlotRange;
 /// A node's view of its cluster. An index is 0 where there is no such entry yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterView {
-    /// This node.
+    /// This node's id.
     pub node_id: u64,
-    /// Drawn where the cluster began, the same on every member; 0: not known.
+    /// Generated at bootstrap, and the same on every member; 0 if unknown.
     pub cluster_id: u64,
-    /// The same in `INFO replication`, unless another one was asked for.
+    /// The id in `INFO replication`: the cluster id, unless `DEBUG CHANGE-REPL-ID` has replaced it.
     pub replication_id: u64,
-    /// The smallest `maxmemory` of all voters in bytes, and the node that has it; 0: none has one.
+    /// The smallest `maxmemory` among the voters in bytes, and that voter's id; 0 if none has a limit.
     pub memory_limit: (u64, u64),
     pub role: Role,
     pub term: u64,
-    /// The lowest version that all members speak, and the newest that this node does.
+    /// The cluster version, which all members support. `version_spoken` is the newest that this node supports.
     pub version: u16,
     pub version_spoken: u16,
     /// The leader, as far as this node knows.
     pub leader_id: Option<u64>,
-    /// The last one that it knew.
+    /// The most recent leader that this node knew.
     pub last_leader_id: Option<u64>,
-    /// Whether a write can be acknowledged, as far as this node knows: a leader is there, and was
-    /// heard of (by the leader itself: a quorum of voters was) within an election timeout.
+    /// Whether writes can be acknowledged, as far as this node knows: within an election timeout, a follower has heard
+    /// from the leader, or the leader from a quorum.
     pub has_quorum: bool,
-    /// This node among them once it is a member, in the order of their ids.
+    /// All members, ordered by id. Includes this node once it has joined.
     pub members: Vec<MemberView>,
-    /// Of this node, to the others and from them.
+    /// This node's outgoing and incoming peer connections.
     pub connections: Vec<PeerConnection>,
     pub indexes: Indexes,
     pub counters: ClusterCounters,
     pub digest: DigestView,
-    /// Why this node no longer takes part.
+    /// The error that stopped this node's participation in Raft.
     pub failure: Option<String>,
 }
 
@@ -49,18 +48,18 @@ pub struct ClusterView {
 pub struct MemberView {
     pub id: u64,
     pub address: NodeAddress,
-    /// Empty: nobody said.
+    /// Empty if not configured.
     pub zone: String,
     /// Whether it has a vote; a learner has none.
     pub voter: bool,
-    /// It votes and has no keys: no client is sent there.
+    /// A witness votes but stores no keys, so no client is sent to it.
     pub is_witness: bool,
-    /// Whether it is connected and was heard of within an election timeout. A follower knows it of
-    /// its leader only, and takes the others for reachable unless the leader was asked (`presence`).
+    /// Whether the member is connected and responded within an election timeout. A follower knows this only of the
+    /// leader, and assumes that the others are reachable unless it has queried the leader (`presence`).
     pub reachable: bool,
-    /// How long ago it was last heard of, in ms; `None`: never, or it is not this node's to know.
+    /// Time since the last contact; `None` if there was none, or this node does not track the member.
     pub last_contact_ms: Option<u64>,
-    /// The last entry that it is known to have; known to the leader, and of a node itself.
+    /// The last log index that the member is known to have. A follower knows only its own.
     pub matched_index: Option<u64>,
 }
 
@@ -68,7 +67,7 @@ pub struct MemberView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Indexes {
     pub last: u64,
-    /// On this node's disk.
+    /// The last entry synced to this node's disk.
     pub synced: u64,
     pub committed: u64,
     pub applied: u64,
@@ -78,20 +77,20 @@ pub struct Indexes {
     pub checkpoint: u64,
 }
 
-/// What was counted since this node started.
+/// Counters since this node started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterCounters {
-    /// Terms that began, by whomever's election.
+    /// Terms started by any node's election.
     pub elections: u64,
-    /// Members that came to lead, as this node saw it.
+    /// Leader changes that this node observed.
     pub leader_changes: u64,
-    /// Entries that this node proposed and that were refused, or whose fate it never learned.
+    /// Proposals of this node that were rejected, or whose outcome it never learned.
     pub proposals_failed: u64,
     /// Batches that this node sent to a leader.
     pub batches_forwarded: u64,
-    /// Connections dropped at the peer port because who made them is no member.
+    /// Connections to the peer port that were dropped because they did not come from a member.
     pub strangers_dropped: u64,
-    /// Checkpoints sent to other nodes, and taken from them.
+    /// Checkpoints sent to other nodes. `snapshots_taken` counts those received.
     pub snapshots_sent: u64,
     pub snapshots_taken: u64,
 }
@@ -99,35 +98,33 @@ pub struct ClusterCounters {
 /// How the members' digests compare.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DigestView {
-    /// The last index at which all members that answered had the same; `None`: not compared yet.
+    /// The last index at which all responding members had equal digests; `None` before the first comparison.
     pub agreed_index: Option<u64>,
-    /// Set once digests differed, for as long as this node runs: where, and whose.
+    /// The index and the digests of the first mismatch. Stays set until this node restarts.
     pub mismatch: Option<String>,
 }
 
-/// A member as somebody names it.
+/// A member as a command identifies it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberName {
     Id(u64),
     Address(NodeAddress),
 }
 
-/// A change of the cluster that somebody asks for. Written out and read as the words behind
-/// `RAFT`, which is how one node passes it on to another.
+/// A requested cluster change. Its text form is the arguments of `RAFT`, in which a node also forwards it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Take a running node in: as a learner that becomes a voter once it has caught up, or one
-    /// that stays a learner.
+    /// Add a running node as a learner. Unless `learner` is set, promote it once it has caught up.
     AddPeer {
         address: NodeAddress,
         learner: bool,
     },
     Remove(MemberName),
-    /// Give a learner a vote.
+    /// Promote a learner to a voter.
     Promote(MemberName),
-    /// Take a voter's vote.
+    /// Demote a voter to a learner.
     Demote(MemberName),
-    /// Hand leadership to this voter, or to the one that has most of the log.
+    /// Transfer leadership to this voter, or to the one with the longest log.
     Transfer(Option<MemberName>),
     Split(SplitRequest),
     /// End a split before the new group has taken its slots.
@@ -139,7 +136,7 @@ pub enum Change {
 pub struct SplitRequest {
     /// The learners that become the new group.
     pub members: Vec<MemberName>,
-    /// Its first slot; `None`: the one that halves the bytes.
+    /// The new group's first slot; `None` selects the slot that divides the data in half.
     pub slot: Option<u16>,
     pub force: bool,
 }
@@ -259,7 +256,7 @@ impl ClusterView {
         self.member(self.node_id)
     }
 
-    /// The term's leader, where it is known and was heard of lately: whom to ask.
+    /// The current leader, if it is known and reachable.
     pub fn leader(&self) -> Option<&MemberView> {
         let leader = self.leader_id.and_then(|id| self.member(id))?;
         leader.reachable.then_some(leader)
@@ -269,7 +266,7 @@ impl ClusterView {
         self.role == Role::Leader
     }
 
-    /// Those that have keys, in the order of their ids.
+    /// The members that are not witnesses, ordered by id.
     pub fn members_with_data(&self) -> impl Iterator<Item = &MemberView> {
         self.members.iter().filter(|member| !member.is_witness)
     }
@@ -279,8 +276,8 @@ impl ClusterView {
     }
 }
 
-/// The address that a member was taken in with. Groups made before peers had ports may hold one
-/// that leaves no room for a peer port: 0 then.
+/// Parses a member's address. In a group created before peer ports existed, the client port may be too high to derive
+/// one; the peer port is then 0.
 pub fn address_of(member: &Member) -> NodeAddress {
     member.address.parse().unwrap_or_else(|_| {
         let (host, port) = member.address.rsplit_once(':').unwrap_or_default();

@@ -59,7 +59,7 @@ pub async fn at_start(meta: &Meta, may_have_lost: bool, config: &Config) -> Resu
 }
 
 impl Cluster {
-    /// Whether there is no leader while this node, or a peer that it hears, withholds its vote.
+    /// Whether there is no leader while this node, or a reachable peer, withholds its vote.
     pub fn are_votes_withheld(&self) -> bool {
         let by_peer = clock::monotonic_ms() < self.peer_withholds_until_ms.get();
         (by_peer || self.rpc.group.withholds_vote()) && !self.rpc.group.has_quorum()

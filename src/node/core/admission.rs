@@ -1,7 +1,7 @@
-//! What may keep this core from taking a request here and now. Who is let in: `request::admit`.
+//! The conditions under which this core delays or rejects requests. `request::admit` applies them.
 //!
-//! A pause (CLIENT PAUSE) is this node's: other nodes go on. The leader's also holds back the removal
-//! of keys that are due, which reads take for absent all the same.
+//! `CLIENT PAUSE` affects only this node. On the leader it also suspends the removal of expired keys, which reads treat
+//! as absent anyway.
 
 use crate::catalog::{Catalog, Phase, version};
 use crate::clock;
@@ -10,34 +10,32 @@ use crate::rt::memory;
 
 use super::oom::OomGuard;
 
-/// What requests are looked at for before they are taken.
+/// The state that requests are checked against before admission.
 #[derive(Debug)]
 pub struct AdmissionState {
-    /// A follower answers where the leader is, instead of asking it.
+    /// A follower redirects clients to the leader instead of forwarding their requests.
     redirects: bool,
-    /// This node has no data for anybody.
     is_witness: bool,
     pause: Option<Pause>,
     pub oom: OomGuard,
-    /// There are commands that the cluster does not speak yet.
+    /// Some commands need a newer cluster version than the current one.
     awaits_upgrade: bool,
-    /// Another server is followed: nothing is written here.
+    /// Set while the cluster replicates from a source, and so rejects writes.
     source_phase: Option<Phase>,
-    /// When it was last said that somebody speaks HTTP.
+    /// When an HTTP request on the RESP port was last logged.
     pub http_logged_ms: u64,
 }
 
-/// What is held back on a node.
+/// A `CLIENT PAUSE` in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pause {
     /// When it ends, on the steady clock.
     pub until_ms: u64,
-    /// Every command, not only what may write.
+    /// Pause all commands, not only those that may write.
     pub all: bool,
 }
 
 impl AdmissionState {
-    /// As the settings say, without a pause.
     pub fn new(config: &Config) -> AdmissionState {
         let mut state = AdmissionState {
             redirects: false,
@@ -53,33 +51,32 @@ impl AdmissionState {
         state
     }
 
-    /// Follows `follower-mode` and `maxmemory`.
+    /// Applies `follower-mode` and `maxmemory`.
     pub fn configure(&mut self, config: &Config) {
         self.redirects = config.follower_mode() == FollowerMode::Redirect;
         self.oom
             .set_local_limit(config.memory_bytes_max(memory::total_bytes()));
     }
 
-    /// The catalog is this.
     pub fn on_catalog_change(&mut self, catalog: &Catalog) {
         self.awaits_upgrade = catalog.version() < version::supported().max(version::NEWEST);
         let source = catalog.source().filter(|source| source.is_active());
         self.source_phase = source.map(|source| source.position.phase);
     }
 
-    /// How far another server's data is here, where one is followed.
+    /// The replication phase, if the cluster replicates from a source.
     pub fn source_phase(&self) -> Option<Phase> {
         self.source_phase
     }
 
-    /// Whether any command is let in without a look.
+    /// Whether every command can skip these checks.
     #[inline]
     pub fn is_open(&self) -> bool {
         let is_restricted = self.pause.is_some() || self.is_witness || self.source_phase.is_some();
         !self.redirects && !is_restricted && !self.awaits_upgrade && !self.oom.is_flagged()
     }
 
-    /// Whether a follower answers where the leader is.
+    /// Whether a follower redirects clients to the leader.
     pub fn redirects(&self) -> bool {
         self.redirects
     }
@@ -89,23 +86,21 @@ impl AdmissionState {
         self.is_witness
     }
 
-    /// What is held back now.
     pub fn pause(&self) -> Option<Pause> {
         self.pause
     }
 
-    /// This core's part of a pause, which only adds to one that there is; or the end of both.
+    /// Merges `pause` into the current one. `None` ends the pause.
     pub fn set_pause(&mut self, pause: Option<Pause>) {
         self.pause = pause.map(|pause| pause.merge(self.pause));
     }
 
-    /// How long the pause goes on, if there is one.
+    /// The remaining time of the pause, if there is one.
     pub fn pause_ms_left(&self) -> Option<u64> {
         let until_ms = self.pause?.until_ms;
         Some(until_ms.saturating_sub(clock::monotonic_ms()))
     }
 
-    /// Ends a pause whose time has come.
     #[inline]
     pub fn end_pause_when_due(&mut self) {
         if self.pause.is_some() && self.pause_ms_left() == Some(0) {
@@ -115,7 +110,7 @@ impl AdmissionState {
 }
 
 impl Pause {
-    /// Both pauses as one: it never ends before the earlier would, nor lets more through.
+    /// Combines two pauses: the later end and the stricter mode win.
     fn merge(self, earlier: Option<Pause>) -> Pause {
         earlier.map_or(self, |earlier| Pause {
             until_ms: self.until_ms.max(earlier.until_ms),

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::clock;
 use crate::limits::{AUTH_FAILURE_DELAY_MS, AUTH_FAILURE_DELAY_MS_MAX};
 
-/// After how many ms wrong passwords are worth another line in the log.
+/// Minimum interval between log lines about failed authentication.
 const LOG_INTERVAL_MS: u64 = 60_000;
 
-/// An answer that is held back.
+/// A failed attempt whose reply is delayed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct FailedAuth {
     /// On the steady clock.
@@ -20,18 +20,18 @@ struct FailedAuth {
     host: Arc<str>,
 }
 
-/// Those of one core: each connection awaits one at a time.
+/// One core's delayed replies, at most one per connection.
 #[derive(Debug, Default)]
 pub struct AuthThrottle {
     waiting: BTreeSet<FailedAuth>,
-    /// How many of them each machine awaits.
+    /// Number of delayed replies per client host.
     hosts: HashMap<Arc<str>, u64>,
-    /// When it was last said that there are wrong passwords.
+    /// When a failure was last logged.
     logged_ms: Option<u64>,
 }
 
 impl AuthThrottle {
-    /// Holds back the answer for place `seq` of a connection from `address`.
+    /// Delays the reply to request `seq` of a connection from `address`.
     pub fn delay_reply(&mut self, client: u64, seq: u32, address: &str) {
         let now_ms = clock::monotonic_ms();
         let host: Arc<str> = address
@@ -57,7 +57,7 @@ impl AuthThrottle {
         }
     }
 
-    /// An answer that is due: for which connection, and its place there.
+    /// Removes a reply that is due, and returns its connection and sequence number.
     #[inline]
     pub fn pop_due(&mut self) -> Option<(u64, u32)> {
         let due_ms = self.waiting.first()?.due_ms;

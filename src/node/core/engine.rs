@@ -1,5 +1,4 @@
-//! What one core knows and owns. What it does with it, turn after turn: `event_loop`; what clients ask of
-//! it: `request`.
+//! The state that one core owns. `event_loop` drives it, and `request` handles clients' commands with it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -41,14 +40,14 @@ pub struct Engine {
     pub(in crate::node) core: usize,
     pub(in crate::node) layout: Layout,
     pub(in crate::node) config: Config,
-    /// As this core's shard has it; as the first shard does, where the core has none.
+    /// The catalog of this core's shard, or of the first shard if this core has none.
     pub(in crate::node) catalog: Arc<Catalog>,
-    /// The users, as connections know them.
+    /// The ACL users that connections authenticate against.
     pub(in crate::node) users: Arc<Users>,
-    /// Whether anybody may be authenticated against them.
+    /// Whether `users` is current enough to authenticate clients.
     pub(in crate::node) are_users_known: bool,
     pub(in crate::node) user_source: UserSource,
-    /// The turn's time.
+    /// Unix time at the start of the iteration.
     pub(in crate::node) now_ms: u64,
     /// When this core last did something that did not have to wait for the log.
     pub(in crate::node) last_unblocked_ms: u64,
@@ -61,7 +60,7 @@ pub struct Engine {
     pub(in crate::node) router: Router,
     /// The change feed needs every shard's progress, so every shard gets every delivery.
     pub(in crate::node) has_feed: bool,
-    /// How the node stands in its group.
+    /// The node's Raft status and degraded states.
     pub(in crate::node) status: NodeStatus,
     pub(in crate::node) levels: DefaultLevels,
     pub(in crate::node) admission: AdmissionState,
@@ -78,43 +77,43 @@ pub struct Engine {
     pub(in crate::node) events: Sender<Event>,
 }
 
-/// The server's levels, for connections that have none of their own.
+/// The default durability and consistency, for connections that have not set their own.
 #[derive(Debug, Clone, Copy)]
 pub struct DefaultLevels {
     pub durability: Durability,
     pub consistency: Consistency,
 }
 
-/// What a turn leaves to later ones.
+/// Work deferred to later iterations.
 #[derive(Default)]
 pub struct DeferredWork {
-    /// Reads of other cores that there was no time for, with the core they came from. What a
-    /// connection may have under way bounds them.
+    /// Reads from other cores that did not fit into an iteration, each with its origin core. Bounded by the limit on a
+    /// connection's requests in flight.
     pub reads: Vec<(usize, Commands)>,
     pub expiry: ActiveExpiry,
     /// Bytes to evict that the Raft core asked for while the keyspace was lent.
     pub eviction_bytes: Option<u64>,
-    /// Connections whose users have changed and whose command may wait for a key.
+    /// Connections whose ACL user has changed and that may be blocked on a key.
     pub changed_user_clients: Vec<u64>,
-    /// A task waits for what the shard's keyspace is to be replaced with.
+    /// A task is waiting for the next chunk of a checkpoint that the shard installs.
     pub awaits_chunk: Rc<Cell<bool>>,
-    /// A task waits for room for what the shard has captured.
+    /// A task is waiting for the checkpoint writer to accept more chunks.
     pub awaits_capacity: Rc<Cell<bool>>,
 }
 
-/// How far the node's start has come, and from when it is.
+/// The progress of the node's startup.
 pub struct Startup {
     pub started_ms: u64,
-    /// What the process used then.
+    /// Memory in use at startup.
     pub used_bytes: u64,
     pub backend: crate::rt::Backend,
-    /// The log was delivered and this core's shard has not run all of it.
+    /// The log has been delivered, but this core's shard has not applied all of it.
     pub is_recovering: bool,
-    /// The node serves.
+    /// The node serves clients.
     pub is_serving: bool,
-    /// Since when, on the steady clock.
+    /// When the node started serving, on the steady clock.
     pub serving_since_ms: u64,
-    /// It began to, and this core's wires have not been told.
+    /// The node has started serving, and this core's front end has not been notified yet.
     pub needs_notify: bool,
 }
 
@@ -131,7 +130,6 @@ impl Startup {
         }
     }
 
-    /// The node serves from now on.
     pub fn start_serving(&mut self) {
         (self.needs_notify, self.is_serving) = (true, true);
         self.serving_since_ms = clock::monotonic_ms();
@@ -139,7 +137,6 @@ impl Startup {
 }
 
 impl DefaultLevels {
-    /// As the settings say.
     pub fn from_config(config: &Config) -> DefaultLevels {
         DefaultLevels {
             durability: config.durability(),
@@ -215,25 +212,25 @@ impl Engine {
         }
     }
 
-    /// Unix time at the beginning of the turn.
+    /// Unix time at the start of the iteration.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The same on the leader's clock, by which keys expire.
+    /// The iteration's time on the leader's clock, by which keys expire.
     #[inline]
     pub(in crate::node) fn leader_ms(&self) -> u64 {
         self.now_ms
             .wrapping_add_signed(-self.status.degraded.clock_skew_ms)
     }
 
-    /// Whether further commands are left to the next turn, so that nobody waits for long.
+    /// Whether further commands must wait for the next iteration, to bound latency.
     #[inline]
     pub fn is_iteration_over(&self) -> bool {
         self.metrics.iteration.is_exhausted() || self.writes.is_batch_full()
     }
 
-    /// Whether requests may be taken: what is on its way to the log is within its bound.
+    /// Whether more requests may be admitted: the bytes in flight to the log are within their bound.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         self.writes.has_capacity()
@@ -263,7 +260,7 @@ impl Engine {
         self.catalog.slots()
     }
 
-    /// Whether this node is going to a new group, whose slots it does not have yet; on the Raft core only.
+    /// Whether this node is moving to a new group, whose slots it does not have yet; on the Raft core only.
     pub fn is_changing_group(&self) -> bool {
         let group = self.raft.as_ref().map(|raft| &raft.group);
         group.is_some_and(|group| group.is_leaving_group() || group.id() != self.slots().start)
@@ -275,7 +272,7 @@ impl Engine {
         self.raft.as_ref().map(Raft::cluster_view)
     }
 
-    /// The server that the cluster follows, or followed last, as far as this core knows.
+    /// The current or last replication source, as far as this core knows.
     pub fn source(&self) -> Option<&Source> {
         self.catalog.source()
     }
@@ -290,7 +287,7 @@ impl Engine {
         &self.users
     }
 
-    /// Why this core cannot go on, if it cannot.
+    /// The fatal error that stops this core, if any.
     pub fn fault(&self) -> Option<&str> {
         let groups = || self.raft.as_ref()?.groups.as_ref()?.fenced();
         self.shard.as_ref().and_then(Shard::fault).or_else(groups)
@@ -333,7 +330,7 @@ impl Engine {
         }
     }
 
-    /// Tells every core how the node stands, where that has changed.
+    /// Sends the node status to every core, if it has changed.
     pub(in crate::node) fn broadcast_status(&mut self) {
         let Some(raft) = &self.raft else {
             return;
@@ -367,7 +364,7 @@ impl Engine {
         self.user_source.is_catching_up(has_backlog) && self.status.has_peers()
     }
 
-    /// Hands the batch, and what runs at the present position, to the Raft core.
+    /// Submits the iteration's batch, and its ordered reads, to the Raft core.
     pub(in crate::node) fn submit_batch(&mut self) {
         for mut submission in self.writes.take().into_iter().flatten() {
             submission.plan(self.routing());

@@ -1,12 +1,12 @@
-//! What happens to a running node.
+//! Lifecycle events of a running node.
 
 use crate::error::Fatal;
 
-/// What happens to a running node.
+/// An event for the thread that supervises the cores.
 #[derive(Debug)]
 pub enum Event {
-    /// A core ended: because the node was told to stop, or because of an error.
+    /// A core has exited, on shutdown or with an error.
     CoreEnded(usize, Result<(), Fatal>),
-    /// SHUTDOWN was asked for, or a signal came.
+    /// A client sent `SHUTDOWN`, or the process received a signal.
     StopRequested,
 }

@@ -1,40 +1,38 @@
-//! When this core proposes the removal of expired keys.
+//! Active expiry: schedules this core's proposals to remove expired keys.
 //!
-//! Expiry is a write. Each shard of the leader looks about ten times a second which keys are due, and
-//! proposes their removal, one batch after the other until nothing is due. Reads take a key for absent from
-//! the moment it is due.
+//! Expiry is a write. Each shard of the leader scans for expired keys about ten times a second and proposes their
+//! removal, one batch at a time until none is left. Reads treat a key as absent as soon as it expires.
 
 use crate::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
 
-/// How far that is.
+/// The state of active expiry on one core.
 #[derive(Debug, Default)]
 pub(in crate::node) struct ActiveExpiry {
-    /// It is time to look, or the last look found some.
+    /// A scan was scheduled, or the last one left expired keys.
     due: bool,
-    /// None is to be proposed (`DEBUG SET-ACTIVE-EXPIRE 0`).
+    /// Set by `DEBUG SET-ACTIVE-EXPIRE 0`.
     pub is_disabled: bool,
-    /// The core's batch that holds the last ones, until it was delivered or refused.
+    /// The number of the batch with the last removals, until it is delivered or rejected.
     in_flight: Option<u64>,
-    /// The core's count of commands at the last look.
+    /// The core's count of commands at the last scan.
     commands: u64,
-    /// The last look used up its budget.
+    /// The last scan used up its budget.
     has_backlog: bool,
 }
 
 impl ActiveExpiry {
-    /// It is time to look for expired keys.
     pub fn schedule_scan(&mut self) {
         self.due = true;
     }
 
-    /// Whether to propose some now.
+    /// Whether to scan for expired keys now.
     #[inline]
     pub fn is_due(&self) -> bool {
         self.due && self.in_flight.is_none() && !self.is_disabled
     }
 
-    /// How many keys this look may examine, given the core's count of `commands`. With a backlog it grows with
-    /// the commands since the last look, so that expiry keeps pace with writes that set a TTL.
+    /// How many keys this scan may examine, given the core's count of `commands`. With a backlog it grows with the
+    /// commands since the last scan, so that expiry keeps pace with writes that set a TTL.
     pub fn budget(&mut self, commands: u64) -> usize {
         let since = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
         match self.has_backlog {
@@ -43,13 +41,13 @@ impl ActiveExpiry {
         }
     }
 
-    /// Some went into the core's batch of this number, or none; there may be `more`.
+    /// Records the batch that holds a scan's removals, if any, and whether `more` keys may have expired.
     pub fn proposed(&mut self, batch: Option<u64>, more: bool) {
         (self.due, self.has_backlog) = (more, more);
         self.in_flight = batch;
     }
 
-    /// A batch of this core was delivered, or refused.
+    /// Called when a batch of this core is delivered or rejected.
     #[inline]
     pub fn on_batch_done(&mut self, batch: u64) {
         if self.in_flight.is_some_and(|last| last <= batch) {

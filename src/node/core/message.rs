@@ -1,4 +1,4 @@
-//! What cores tell each other. A message carries a batch.
+//! The messages between cores. Each carries a batch of work.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,60 +32,59 @@ pub enum Message {
     Reads(Box<Commands>),
     /// Replies for the receiver's connections.
     Replies(Box<Replies>),
-    /// A turn's batch, for the Raft core.
+    /// One iteration's batch, for the Raft core.
     Submit(Box<Submission>),
     /// The next delivery, for the receiver's shard.
     Deliver(Arc<Delivery>),
-    /// A batch of the receiver's that was refused.
+    /// One of the receiver's batches was rejected.
     Refused(Arc<BatchOrigin>, Unavailable),
-    /// The replies to a batch of the receiver's may leave, or it is not known whether every voter
-    /// has it.
+    /// The held replies to one of the receiver's batches may be sent. The flag is false if some voter has not
+    /// acknowledged it.
     Released(Arc<BatchOrigin>, bool),
-    /// A batch of the receiver's was answered by another node.
+    /// The leader's replies to one of the receiver's batches, which was proxied.
     RepliesFromLeader(Arc<BatchOrigin>, Arc<ProxyReplies>),
     /// To the Raft core: a reply to a client of another node.
     Proxied(Caller, Vec<u8>),
     /// The sender's shard has captured its part of the checkpoint, or could not.
     Captured(Result<(), String>),
-    /// To the Raft core: the sender's shard has taken its part of a digest, in so many
-    /// microseconds.
+    /// To the Raft core: a shard's part of a digest, and the microseconds that it took.
     Digested(DigestSample, u64),
     /// From the Raft core: all that the log held before this start has been delivered.
     Replayed,
-    /// To the Raft core: the sender's shard has run all of that.
+    /// To the Raft core: the sender's shard has applied the replayed log.
     Recovered,
     /// The first read index since the start has been delivered. To a Raft core without a shard: its catalog is current.
     CaughtUp,
-    /// The node serves from now on.
+    /// The node starts serving clients.
     StartServing,
-    /// From the Raft core: how the node stands.
+    /// From the Raft core: the new node status.
     Status(NodeStatus),
-    /// To the Raft core, where it has no shard: the catalog is this from now on.
+    /// To a Raft core without a shard: the new catalog.
     Catalog(Arc<Catalog>),
-    /// A question, with the number that its answer bears.
+    /// A scatter-gather request, with the id that its response carries.
     Request(u64, Box<CoreRequest>),
     Response(u64, Box<CoreResponse>),
-    /// A command of this connection of the receiver's was slow.
+    /// A slow log entry for one of the receiver's connections.
     Slow(u64, Box<SlowEntry>),
-    /// What clients of the sender asked, for the receiver's that watch (`MONITOR`): lines.
+    /// Lines for the receiver's `MONITOR` clients.
     MonitorLines(Vec<u8>),
     /// From shard to shard.
     Shard(ShardMessage),
-    /// The command of a client of the receiver's waits for a key from now on.
+    /// One of the receiver's clients is now blocked on a key.
     Blocked(Caller, Wait),
-    /// To a shard of the leader: it is to look for keys whose removal frees so many bytes.
+    /// To a shard of the leader: choose keys whose eviction frees this many bytes.
     FindVictims(u64),
-    /// What it found; to the Raft core.
+    /// To the Raft core: the keys chosen for eviction.
     Victims(Box<Victims>),
     /// To the Raft core of a follower: `__touch` commands for the leader.
     Touched(Vec<u8>),
-    /// To the core whose shard keeps the waiter: its wait ends.
+    /// To the core whose shard holds the waiter: unblock it.
     Unblock(WaiterId, UnblockReason),
-    /// The same: its user has changed.
+    /// To the core whose shard holds the waiter: its ACL user has changed.
     UserChanged(WaiterId, Arc<User>),
     /// To the Raft core: commands for other groups.
     Forward(Vec<Forward>),
-    /// Their replies, for the receiver's connections.
+    /// Replies from other groups, for the receiver's connections.
     Forwarded(Vec<Forwarded>),
     /// From the Raft core: where the groups' leaders are.
     Routes(Routes),
@@ -98,12 +97,12 @@ pub enum Message {
 /// Encoded replies, one after the other.
 #[derive(Default)]
 pub struct Replies {
-    /// Whom to answer, with the length of the reply in bytes.
+    /// The recipient and the length in bytes of each reply.
     pub callers: Vec<(Caller, u32)>,
     pub bytes: Vec<u8>,
     /// Further replies: bulk strings by reference.
     pub shared: Vec<(Caller, Bytes)>,
-    /// Connections that waited, and where in the log that was written which ended it.
+    /// Unblocked connections, each with the log index of the write that served it.
     pub written: Vec<(u64, u64)>,
 }
 

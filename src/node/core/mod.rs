@@ -1,6 +1,6 @@
-//! One core's state: what it owns, and what cores tell each other.
+//! One core's state, and the messages between cores.
 //!
-//! Not done here: what happens in a turn (`event_loop`), what clients ask for (`request`).
+//! Not done here: the steps of an iteration (`event_loop`), and client requests (`request`).
 
 pub mod admission;
 pub mod auth_throttle;

@@ -1,21 +1,21 @@
-//! `MONITOR`: what clients ask, shown to those who watch.
+//! `MONITOR`: formats clients' requests for the monitoring connections.
 //!
-//! Each core writes a line for what it takes from its own clients, in Redis' format, and hands the lines
-//! of a turn to the cores that have somebody who watches. While nobody does, that costs the test of a flag.
+//! Each core formats a line, as Redis does, for every request of its own clients. Once per iteration it sends the lines
+//! to the cores that have monitors. Without monitors, the cost is one flag test.
 
 use std::fmt::Write;
 
 use crate::command::secret;
 use crate::resp::Args;
 
-/// One core's part.
+/// One core's `MONITOR` state.
 #[derive(Debug)]
 pub struct Monitors {
-    /// Somebody watches, on some core.
+    /// Some core has a monitor.
     pub is_active: bool,
-    /// By core: whether somebody watches there, and the lines that it was not sent yet.
+    /// For each core: whether it has monitors, and the lines not yet sent to it.
     cores: Vec<(bool, Vec<u8>)>,
-    /// Connections of this core that watch.
+    /// This core's monitoring connections.
     pub local: Vec<u64>,
 }
 
@@ -28,13 +28,13 @@ impl Monitors {
         }
     }
 
-    /// Somebody on `core` watches from now on, or nobody any more.
+    /// Records whether `core` has monitors.
     pub fn set_monitored(&mut self, core: usize, has_monitors: bool) {
         self.cores[core] = (has_monitors, Vec::new());
         self.is_active = self.cores.iter().any(|(has_monitors, _)| *has_monitors);
     }
 
-    /// Shows a request. `now_us` is Unix time, `address` the client's.
+    /// Queues the line for a request. `now_us` is Unix time, `address` the client's.
     pub fn record(&mut self, now_us: u64, db: u8, address: &str, name: &[u8], args: Args<'_>) {
         let mut line = format!(
             "+{}.{:06} [{db} {address}]",
@@ -53,12 +53,12 @@ impl Monitors {
         }
     }
 
-    /// Where the lines for each core end now.
+    /// The current end offset of each core's lines.
     pub fn end_offsets(&self) -> Vec<usize> {
         self.cores.iter().map(|(_, lines)| lines.len()).collect()
     }
 
-    /// Moves what was shown since the ends were `from` to where they were earlier, `to`.
+    /// Moves the bytes after the offsets `from` back to the earlier offsets `to`.
     pub fn move_last_line(&mut self, from: &[usize], to: &[usize]) {
         for (((_, lines), from), to) in self.cores.iter_mut().zip(from).zip(to) {
             lines[*to..].rotate_left(from - to);
@@ -69,14 +69,14 @@ impl Monitors {
         !self.cores[core].1.is_empty()
     }
 
-    /// The lines for `core`, where there are any.
+    /// Takes the pending lines for `core`, if any.
     pub fn take(&mut self, core: usize) -> Option<Vec<u8>> {
         let lines = &mut self.cores[core].1;
         (!lines.is_empty()).then(|| std::mem::take(lines))
     }
 }
 
-/// Appends a blank and `text` in quotes, as Redis writes what may be no text.
+/// Appends a space and `text` in quotes, with binary bytes escaped as in Redis.
 fn quote(text: &[u8], line: &mut String) {
     line.push_str(" \"");
     for byte in text {

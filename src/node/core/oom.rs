@@ -1,13 +1,13 @@
 //! Decides whether a write gets `-OOM`.
 //!
-//! The leader says when memory is full, and its verdict reaches a core late: after a message from the Raft core, on
+//! The leader decides when memory is full, and its verdict reaches a core late: after a message from the Raft core, on
 //! a follower after a commit. A client that has just freed memory or raised the limit must not be refused for that
 //! delay, so each core checks the verdict against this node's present usage.
 //!
 //! Invariants
 //! - While the verdict is "full", a write is admitted only if this node is below the limit and has more headroom
 //!   than when the verdict came. The leader, whose overhead may be larger, then gets no more than was freed.
-//! - A write waits only for freeing that is under way, or for a bounded time after the limit was raised.
+//! - A write waits only for freeing that is in progress, or for a bounded time after the limit was raised.
 
 use crate::clock;
 use crate::limits::RAISED_LIMIT_WAIT_MS;
@@ -23,21 +23,21 @@ const NOISE_BYTES: i64 = 256 * 1024;
 pub struct OomGuard {
     /// The leader's verdict.
     is_flagged: bool,
-    /// The limit that counts; 0: none.
+    /// The effective limit; 0: none.
     limit_bytes: u64,
     /// The headroom at or below which the verdict still holds.
     full_headroom_bytes: i64,
     /// This node's `maxmemory`; 0: none.
     local_limit_bytes: u64,
     has_peers: bool,
-    /// Until when, on the steady clock, a raised limit may be on its way.
+    /// Until when, on the steady clock, a raised limit may still be propagating.
     raised_until_ms: u64,
-    /// The turn in which a request last waited here, Unix ms.
+    /// Unix time of the last iteration in which a request waited for memory.
     pub waited_ms: u64,
 }
 
 impl OomGuard {
-    /// Follows this node's `maxmemory`.
+    /// Applies this node's `maxmemory`.
     pub fn set_local_limit(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.local_limit_bytes, bytes);
         let is_raised = before != 0 && (bytes == 0 || bytes > before);
@@ -46,7 +46,7 @@ impl OomGuard {
         }
     }
 
-    /// Follows the leader's verdict and the limit.
+    /// Applies the leader's verdict and the limit.
     pub fn on_status_change(&mut self, status: &NodeStatus, usage: &MemoryUsage) {
         let was_flagged = std::mem::replace(&mut self.is_flagged, status.degraded.is_memory_full);
         self.limit_bytes = status.degraded.memory_limit_bytes;

@@ -1,4 +1,4 @@
-//! What leaves a core: replies and messages.
+//! A core's outgoing replies and messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,14 +43,14 @@ const FEED_EVENTS: Events = tracking::EVENTS
     .with(Event::Flushed)
     .with(Event::Swapped);
 
-/// What leaves this core at the end of the turn.
+/// Collects the output that this core sends at the end of an iteration.
 pub(in crate::node) struct Outboxes {
     pub(super) core: usize,
     pub(super) layout: Layout,
     pub mail: Mailbox,
     pub reads: Vec<Commands>,
     replies: Vec<Replies>,
-    /// Commands that take as long are noted in the slow log, the latency monitor, or both.
+    /// The lower of the thresholds of the slow log and the latency monitor.
     pub slow_us_min: u64,
     slowlog_us_min: u64,
     slowlog_len_max: usize,
@@ -65,12 +65,12 @@ pub(in crate::node) struct Outboxes {
     pub partition: RoutingState,
     /// The keyspace events that some observer on this node needs.
     pub wanted_events: Events,
-    /// Writes the change feed, where there is one.
+    /// Writes the change feed, if there is one.
     pub change_buffer: Option<ChangeBuffer>,
 }
 
 impl Outboxes {
-    /// Empty ones of core `mesh.core()`.
+    /// Creates the empty outboxes of core `mesh.core()`.
     pub fn new(
         layout: Layout,
         mesh: Mesh<Message>,
@@ -115,7 +115,7 @@ impl Outboxes {
         out
     }
 
-    /// What a shard replies and reports through while it runs.
+    /// Returns the host through which a running shard replies and reports.
     #[inline]
     pub fn link<'l, C>(
         &'l mut self,
@@ -129,13 +129,13 @@ impl Outboxes {
         }
     }
 
-    /// Whether a request is over soon enough for the slow log not to care.
+    /// Whether a request is certain to finish below the slow log's threshold.
     #[inline]
     pub fn is_short(&self, spec: &Spec, args: Args<'_>) -> bool {
         spec.is_short(args, short_bytes_max(self.slow_us_min))
     }
 
-    /// Follows `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold`, `acllog-max-len`,
+    /// Applies `slowlog-log-slower-than`, `slowlog-max-len`, `latency-monitor-threshold`, `acllog-max-len`,
     /// `notify-keyspace-events` and `tracking-table-max-keys`.
     pub fn configure(&mut self, config: &Config) {
         self.slowlog_us_min = config.slowlog_us_min().unwrap_or(u64::MAX);
@@ -150,8 +150,8 @@ impl Outboxes {
         self.refresh_observers();
     }
 
-    /// Reads whether a client of this node tracks, and whether a Redis replica follows. Must precede every message
-    /// from another core: a tracked read may be in it, or the checkpoint with which a replica begins.
+    /// Checks whether this node has tracking clients or Redis replicas. Must precede every message from another core,
+    /// which may carry a tracked read or the checkpoint from which a replica starts.
     #[inline]
     pub fn refresh_observers(&mut self) {
         self.tracking.refresh();
@@ -165,7 +165,7 @@ impl Outboxes {
         }
     }
 
-    /// Counts something that a user was refused, and keeps it for `ACL LOG`.
+    /// Counts an ACL denial and records it for `ACL LOG`.
     #[cold]
     pub fn record_denial(&self, metrics: &mut CoreMetrics, denial: AclDenial<'_>) {
         let now_ms = clock::now_ms();
@@ -184,13 +184,12 @@ impl Outboxes {
         metrics.record_denial(refusal, core_position, self.acl_log_len_max);
     }
 
-    /// Whether `MONITOR` or the slow log want to hear of every command that a script calls.
+    /// Whether `MONITOR` or the slow log needs every command that a script calls.
     pub fn observes_script_calls(&self) -> bool {
         self.monitors.is_active || self.slowlog_us_min == 0
     }
 
-    /// Keeps a command of a connection of this core in the slow log and the latency monitor, if it took long
-    /// enough for them.
+    /// Records a local connection's command in the slow log and the latency monitor, if it reached their thresholds.
     #[cold]
     pub fn record_slow(
         &self,
@@ -205,8 +204,8 @@ impl Outboxes {
         }
     }
 
-    /// The same for a command of any core. The entry goes to the connection's, which knows its address and keeps
-    /// its entries in order.
+    /// Like `record_slow`, for a connection of any core. The entry goes to that core, which knows the client's address
+    /// and keeps its entries in order.
     #[cold]
     pub fn record_slow_for(
         &mut self,
@@ -224,8 +223,8 @@ impl Outboxes {
         }
     }
 
-    /// Notes a command in the latency monitor, and makes its entry for the slow log. Internal commands have none,
-    /// nor those that only hold others: each of the others is there by itself.
+    /// Records a command in the latency monitor and builds its slow log entry. Internal commands get none. Nor do
+    /// wrappers such as `EXEC`, whose inner commands are logged individually.
     fn slow_entry(
         &self,
         metrics: &mut CoreMetrics,
@@ -279,7 +278,7 @@ impl Outboxes {
         metrics.slow.push(entry, self.slowlog_len_max);
     }
 
-    /// Tells this node's clients what a command of `by` has changed.
+    /// Sends keyspace notifications and invalidations for the changes made by a command of client `by`.
     pub fn notify_changes(
         &mut self,
         metrics: &mut CoreMetrics,
@@ -301,7 +300,7 @@ impl Outboxes {
         }
     }
 
-    /// Shows those who watch what a script calls.
+    /// Sends a command that a script calls to the monitors.
     #[inline]
     pub fn monitor_script_call(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
         if self.monitors.is_active && !spec.flags.has(Flags::ADMIN) {
@@ -315,23 +314,22 @@ impl Outboxes {
         self.mail.send(core, message);
     }
 
-    /// Whether something waits to be written to connections that listen, watch or track, or to be forgotten.
+    /// Whether pub/sub, `MONITOR` or tracking has pending output or cleanup.
     pub fn has_messages(&self) -> bool {
         self.pubsub.has_work() || self.monitors.has_lines(self.core) || self.tracking.has_work()
     }
 
-    /// Shows lines to those of this core who watch.
+    /// Queues lines for this core's monitors.
     pub fn push_monitor_lines(&mut self, lines: &[u8]) {
         let monitors = self.monitors.local.iter().copied();
         self.pubsub.push_encoded(lines, monitors);
     }
 
-    /// Connection `id` is no monitor any more.
     pub fn remove_monitor(&mut self, id: u64) {
         self.monitors.local.retain(|monitor| *monitor != id);
         if self.monitors.local.is_empty() {
             for core in 0..self.layout.cores {
-                // Nobody waits for the answers.
+                // Id 0: the responses are ignored.
                 self.send(
                     core,
                     Message::Request(0, CoreRequest::Monitor(self.core, false).into()),
@@ -340,7 +338,7 @@ impl Outboxes {
         }
     }
 
-    /// A client of another node is answered.
+    /// Sends the reply to a proxied request to the Raft core.
     #[cold]
     fn reply_proxied(&mut self, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         let mut reply = Vec::new();
@@ -348,7 +346,7 @@ impl Outboxes {
         self.send(self.layout.raft_core, Message::Proxied(*caller, reply));
     }
 
-    /// Answers a core's question.
+    /// Responds to a core's scatter-gather request.
     pub fn respond(&mut self, core: usize, request_id: u64, response: CoreResponse) {
         self.send(core, Message::Response(request_id, Box::new(response)));
     }
@@ -360,7 +358,7 @@ impl Outboxes {
         // Before any reply: what a client publishes after that reply must follow these messages.
         self.pubsub.send_to_cores(&mut self.mail);
         for core in 0..self.layout.cores {
-            // This core's own wait for its next turn, where a request was taken late in this one.
+            // Lines for this core's monitors stay queued until its next iteration.
             if core != self.core
                 && let Some(lines) = self.monitors.take(core)
             {
@@ -376,7 +374,8 @@ impl Outboxes {
                 let replies = std::mem::take(&mut self.replies[core]);
                 self.mail.mesh.send(core, Message::Replies(replies.into()));
             }
-            // Behind the replies: whoever changes what it has read gets both in one piece.
+            // After the replies, so that a client that changes a tracked key gets the reply and the invalidation
+            // together.
             if core != self.core {
                 self.tracking.send_to(core, &mut self.mail);
             }
@@ -386,7 +385,7 @@ impl Outboxes {
     }
 }
 
-/// Something that a user was refused, in the words of `ACL LOG`.
+/// An ACL denial, with the fields of `ACL LOG`.
 pub(in crate::node) struct AclDenial<'r> {
     pub reason: &'static str,
     pub context: &'static str,
@@ -395,7 +394,7 @@ pub(in crate::node) struct AclDenial<'r> {
     pub client: String,
 }
 
-/// Where a shard's replies and messages go while it runs.
+/// Routes a running shard's replies and messages.
 pub(in crate::node) struct ShardLink<'l, C> {
     pub outbox: &'l mut Outboxes,
     pub metrics: &'l mut CoreMetrics,
@@ -453,7 +452,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        // Every replica runs the script; its client's node alone tells of it.
+        // Every replica runs the script, but only the client's node logs the denial.
         let Some(caller) = caller else {
             return;
         };
@@ -525,7 +524,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
     fn misrouted(&mut self, origin: usize, forward: Forward) {
         match origin < self.outbox.layout.cores {
             true => self.outbox.partition.forwards.push(forward),
-            // An empty reply has the client's node send it elsewhere.
+            // An empty reply makes the client's node reroute the request.
             false => self.outbox.reply_proxied(&forward.caller, &mut |_| {}),
         }
     }
@@ -556,7 +555,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
 
     fn served_at(&mut self, origin: usize, caller: &Caller, index: u64) {
         if origin != self.outbox.core {
-            // Clients of other nodes are told with their replies.
+            // Proxied clients get the index with their replies.
             if let Some(replies) = self.outbox.replies.get_mut(origin) {
                 replies.written.push((caller.client, index));
             }
@@ -576,7 +575,7 @@ impl<C: Clients> Host for ShardLink<'_, C> {
             message,
             ShardMessage::Results(_) | ShardMessage::Return { .. }
         ) {
-            // They become replies: see `Outboxes::flush`.
+            // These messages become replies: see `Outboxes::flush`.
             self.outbox.pubsub.send_to_cores(&mut self.outbox.mail);
         }
         let core = self.outbox.layout.core_of(shard);

@@ -1,4 +1,4 @@
-//! One core's state for partitioning.
+//! One core's state for routing commands to the groups of a partitioned cluster.
 
 use std::collections::HashSet;
 
@@ -17,12 +17,12 @@ const NEW_SCRIPTS_MAX: usize = 16;
 pub struct RoutingState {
     /// The slots that this node's group serves; `None` in a cluster of one group.
     pub slots: Option<SlotRange>,
-    /// How often they have changed. 0: the cluster has had one group ever since this node started.
+    /// How often `slots` has changed. 0: the cluster has had one group ever since this node started.
     pub slot_changes: u32,
-    /// They have changed, and clients may be waiting for keys outside them.
+    /// `slots` has changed, and clients may be blocked on keys outside it.
     pub slots_changed: bool,
     pub routes: Routes,
-    /// Commands for other groups, which go to the Raft core at the end of the turn.
+    /// Commands for other groups, which go to the Raft core at the end of the iteration.
     pub forwards: Vec<Forward>,
     pub usage: Usage,
     uses: CoreUses,
@@ -41,11 +41,11 @@ impl RoutingState {
         }
     }
 
-    /// The catalog is this from now on. Returns whether the group's slots have changed.
+    /// Returns whether the group's slots have changed.
     pub fn on_catalog_change(&mut self, catalog: &Catalog) -> bool {
         let slots = catalog.is_partitioned().then(|| catalog.slots());
         let before = std::mem::replace(&mut self.slots, slots);
-        // It may have been `SCRIPT FLUSH`.
+        // A new revision may come from `SCRIPT FLUSH`.
         let has_new_revision =
             std::mem::replace(&mut self.revision, catalog.revision()) != self.revision;
         self.new_scripts
@@ -63,7 +63,7 @@ impl RoutingState {
         self.uses.record(Use::CrossSlot, name, &self.usage);
     }
 
-    /// Counts a command that a split would change, unless it comes from one of quorate's own tools.
+    /// Counts a command whose behaviour a split would change, unless it comes from one of quorate's own tools.
     #[cold]
     pub fn record_use(&mut self, kind: Use, name: &'static str, session: &Session) {
         if !session.is_tool() {

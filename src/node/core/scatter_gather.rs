@@ -1,4 +1,4 @@
-//! Scatter-gather: questions to one or more cores, and what is made of their answers (`INFO`, `CLIENT LIST`,
+//! Scatter-gather: requests to one or more cores, whose responses are combined into one reply (`INFO`, `CLIENT LIST`,
 //! `CONFIG SET` and the like). Not on the path of reads and writes.
 
 use std::cell::RefCell;
@@ -28,12 +28,12 @@ use super::admission::Pause;
 use super::message::{Mailbox, Message};
 use super::slot_scan::SlotScan;
 
-/// What one core asks another.
+/// A request from one core to another.
 #[derive(Debug, Clone)]
 pub enum CoreRequest {
-    /// What is measured.
+    /// The core's statistics.
     Report,
-    /// The same without the statistics of each command, whose histograms take most of the time.
+    /// `Report` without the statistics of each command, whose histograms take most of the time.
     BriefReport,
     /// The connections that the filter selects, as lines of `CLIENT LIST`.
     Clients(Filter),
@@ -41,53 +41,53 @@ pub enum CoreRequest {
     Kill(Filter),
     /// Settings as pairs of name and value, and the names of those that change.
     Configure(Vec<(String, String)>, Vec<Name>),
-    /// Nothing. The answer shows that the core has processed its earlier messages.
+    /// A no-op. The response shows that the core has processed its earlier messages.
     Barrier,
-    /// Keep clients waiting, or no longer.
+    /// Start or end a client pause.
     Pause(Option<Pause>),
-    /// Forget what was counted.
+    /// Reset the statistics.
     ResetCounts,
-    /// With names: of these events alone.
+    /// Reset these events of the latency monitor, or all if the list is empty.
     ResetLatencies(Vec<Vec<u8>>),
-    /// Remove keys that are past their expiry, or leave them until somebody asks for them.
+    /// Enable or disable active expiry.
     SetActiveExpire(bool),
-    /// Read every value of the shard anew from its image.
+    /// Serialize and reload every value of the shard.
     Reload,
     /// Raft core: show this replication id from now on.
     ChangeReplicationId(u64),
-    /// The slow log, or that it be emptied.
+    /// The core's slow log entries.
     SlowLog,
     ResetSlowLog,
-    /// What users were refused, or that it be forgotten.
+    /// The core's `ACL LOG` entries.
     AclLog,
     ResetAclLog,
-    /// Raft core: how many other nodes have a write, and those in other groups by their log indexes, once they are
-    /// enough or after so many ms.
+    /// Raft core: wait until enough nodes acknowledge a connection's writes. Carries the log indexes of its writes in
+    /// other groups, and a timeout in ms.
     Acks(ReplicaWait, Vec<(u16, u64)>, u64),
     /// Raft core: write a checkpoint.
     Checkpoint(Save),
     /// Raft core: start a `SYNC` or `PSYNC`.
     Sync(SyncRequest),
-    /// End what the client with this `CLIENT ID` waits for, with an error or as its timeout would.
+    /// Unblock the client with this `CLIENT ID`: with an error if the flag is set, otherwise as if it had timed out.
     Unblock(u64, bool),
-    /// What the receiver knows the connection with this `CLIENT ID` by.
+    /// Look up the connection with this `CLIENT ID`.
     FindClient(u64),
-    /// Give up what a SHUTDOWN waits for.
+    /// Cancel a pending `SHUTDOWN`.
     AbortShutdown,
-    /// Names that are listened to.
+    /// The subscribed channels and patterns.
     Subscriptions(Query),
-    /// Raft core: the same of the other nodes.
+    /// Raft core: the subscriptions on the other nodes.
     PeerSubscriptions(Query),
-    /// A client of this core watches what others ask from now on (`MONITOR`), or none any more.
+    /// Sets whether the given core has `MONITOR` clients.
     Monitor(usize, bool),
-    /// Raft core: how it sees the cluster.
+    /// Raft core: the cluster view.
     Cluster,
-    /// Raft core: the same, with the leader's word on which members are there.
+    /// Raft core: the cluster view, with the members' reachability from the leader.
     Members,
     /// Raft core: change the cluster.
     Change(Change),
     Eventual(eventual::ReplicaRequest),
-    /// The shard's core: keys of its own that lie in a slot, or how many.
+    /// The slot's core: the keys in a slot, or their count if `keys_max` is `None`.
     SlotKeys {
         db: u8,
         slot: u16,
@@ -95,7 +95,7 @@ pub enum CoreRequest {
     },
 }
 
-/// What a core answers.
+/// A core's response to a [`CoreRequest`].
 #[derive(Debug)]
 pub enum CoreResponse {
     Report(Box<Report>),
@@ -103,34 +103,34 @@ pub enum CoreResponse {
     Slow(Vec<SlowEntry>),
     AclLog(Vec<AclLogEntry>),
     Count(usize),
-    /// The connection that was asked for, if it is on the core that answers.
+    /// The requested connection, if the responding core has it.
     Client(Option<Redirect>),
     Cluster(Box<ClusterView>, Box<Topology>),
-    /// So many other nodes have it.
+    /// The number of other nodes that acknowledged.
     Acks(usize),
     Keys(Vec<Vec<u8>>),
     Subscriptions(ChannelCounts),
     Eventual(eventual::ReplicaResponse),
     Sync(Started),
-    /// A line that says what has begun.
+    /// The status reply for a background operation.
     Status(&'static str),
     /// Events of the latency monitor.
     Events(Vec<&'static str>),
-    /// Done, or why not.
+    /// Success, or an error message.
     Done(Result<(), String>),
-    /// Not done, with an error that has its code word.
+    /// An error reply, with its error code.
     Refused(Error),
 }
 
-/// What a core measures.
+/// One core's statistics.
 #[derive(Debug, Default)]
 pub struct Report {
     pub metrics: CoreMetrics,
     pub commands_per_second: f64,
     pub clients: usize,
-    /// Of these wait for something: a key, a pause's end, other nodes.
+    /// Clients that wait for a key, the end of a pause, or other nodes.
     pub blocked: usize,
-    /// Keys of this core's shard that are waited for, and clients that wait with a timeout.
+    /// Keys of this core's shard that clients are blocked on.
     pub blocking_keys: usize,
     pub clients_with_timeout: usize,
     /// Clients that `WATCH`, and a hash of each key that they watch: cores may share keys.
@@ -139,9 +139,9 @@ pub struct Report {
     pub input_bytes_max: u64,
     pub output_bytes_max: u64,
     pub dataset_bytes: u64,
-    /// In use in the whole process when this core was asked: a report takes some itself.
+    /// The process's memory use, sampled before this report allocated any.
     pub used_bytes: u64,
-    /// What connections hold of requests and replies.
+    /// Memory in the connections' request and reply buffers.
     pub clients_bytes: u64,
     pub keyspace: Vec<KeyspaceInfo>,
     pub eventual: ReplicaStats,
@@ -149,18 +149,18 @@ pub struct Report {
     pub eventual_fields: Vec<(String, String)>,
     pub subscriptions: SubscriptionStats,
     pub tracked: TrackingStats,
-    /// From the core that knows how the server is followed which the cluster follows.
+    /// The state of replication from the source, from the core that tracks it.
     pub source_link: Option<SourceLinkStatus>,
-    /// From the Raft core: servers of Redis that follow this node.
+    /// From the Raft core: this node's Redis replicas.
     pub replicas: Vec<ReplicaView>,
-    /// From the Raft core: how long heartbeats took to each node and back.
+    /// From the Raft core: heartbeat round-trip times by node.
     pub round_trips: Vec<(u64, Histogram)>,
     /// From the Raft core.
     pub raft: Option<Box<(ClusterView, PersistenceInfo)>>,
     pub topology: Topology,
 }
 
-/// Which connections `CLIENT LIST` and `CLIENT KILL` mean. Empty: all.
+/// Selects connections for `CLIENT LIST` and `CLIENT KILL`. An empty filter selects all.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
     pub ids: Vec<u64>,
@@ -171,31 +171,30 @@ pub struct Filter {
     pub kind: Option<String>,
     /// Connections at least this old, in seconds.
     pub age_s_min: Option<u64>,
-    /// Not this one.
+    /// A client id to exclude.
     pub except: Option<u64>,
 }
 
-/// Questions under way that this core asked.
+/// This core's pending scatter-gather work.
 #[derive(Default)]
 pub struct ScatterGather {
     last_id: u64,
     in_flight: HashMap<u64, Gather>,
-    /// Walks of this core's shard, for any core, oldest first. Each is one that a client waits
-    /// for, and what a client may wait for is bounded.
+    /// Slot scans of this core's shard, oldest first. A client waits for each, so the limit on a client's pending
+    /// requests bounds them.
     pub(in crate::node) scans: VecDeque<SlotScan>,
-    /// Questions about this core's keyspace that came while it was lent, with who asked and the number
-    /// of the question. Bounded as the walks are.
+    /// Requests that arrived while the keyspace was lent, each with its origin core and id. Bounded like `scans`.
     pub(in crate::node) postponed: Vec<(usize, u64, Box<CoreRequest>)>,
     pub(in crate::node) task_responses: TaskResponses,
 }
 
-/// Answers that tasks of this core worked for: whom to, under which number. What a client may wait
-/// for bounds them.
+/// Responses that this core's background tasks produced, each with its destination core and request id. Bounded by the
+/// limit on a client's pending requests.
 #[derive(Clone, Default)]
 pub struct TaskResponses(Rc<RefCell<Vec<(usize, u64, CoreResponse)>>>);
 
 impl TaskResponses {
-    /// Leaves an answer for the core's main task, which is to be woken.
+    /// Queues a response for the core's main task. The caller must wake that task.
     pub fn push(&self, from: usize, id: u64, response: CoreResponse) {
         self.0.borrow_mut().push((from, id, response));
     }
@@ -209,7 +208,7 @@ impl TaskResponses {
     }
 }
 
-/// One question: who wants to know, and what came so far.
+/// One request in flight: its client, and the responses so far.
 pub struct Gather {
     pub client: u64,
     pub seq: u32,
@@ -218,7 +217,7 @@ pub struct Gather {
     missing: usize,
 }
 
-/// What is made of the answers.
+/// What to do once all responses have arrived.
 #[derive(Debug, Clone)]
 pub enum Continuation {
     /// `INFO` with these sections.
@@ -235,12 +234,12 @@ pub enum Continuation {
     /// `LATENCY HISTOGRAM` with these commands.
     LatencyHistogram(Vec<Vec<u8>>),
     ClientLines,
-    /// `SLOWLOG GET` with at most so many entries; `SLOWLOG LEN`.
+    /// `SLOWLOG GET` with at most this many entries.
     SlowEntries(usize),
     SlowCount,
-    /// `ACL LOG` with at most so many entries.
+    /// `ACL LOG` with at most this many entries.
     AclLog(usize),
-    /// `CLIENT KILL` in its old form answers OK, in its new one a count.
+    /// `CLIENT KILL` replies OK in its old form, and a count in its new one.
     Killed {
         old_form: bool,
     },
@@ -249,42 +248,42 @@ pub enum Continuation {
     Configured,
     /// `WAIT`, `WAITAOF`
     Acks(ReplicaWait),
-    /// `BGSAVE`, `BGREWRITEAOF`: the status that is answered.
+    /// `BGSAVE`, `BGREWRITEAOF`: reply with the status.
     Status,
     /// `SHUTDOWN SAVE`: the node stops once the checkpoint is complete; with `FORCE` also without.
     Shutdown {
         force: bool,
     },
-    /// `CLIENT UNBLOCK`: how many it found.
+    /// `CLIENT UNBLOCK`: reply with the number of unblocked clients.
     Unblocked,
-    /// `SHUTDOWN ABORT`: whether there was one.
+    /// `SHUTDOWN ABORT`: reply whether a shutdown was pending.
     Aborted,
     LastSave,
     Cluster(ClusterQuery),
-    /// `ROLE` while the cluster follows a source.
+    /// `ROLE` while the cluster replicates from a source.
     ReplicaRole,
     /// `CLUSTER COUNTKEYSINSLOT`, `GETKEYSINSLOT`
     SlotKeys,
     /// `PUBSUB ..`
     Subscriptions(Query),
-    /// The same, which another node asks.
+    /// A `PUBSUB` query from another node.
     SubscriptionsForPeer(PeerResponder),
-    /// A script that may publish, which comes again with the counts.
+    /// A script that may publish. It is dispatched again with the subscriber counts.
     SubscriberCounts,
     /// `MONITOR`
     Monitor,
-    /// `CLIENT TRACKING`, which comes again with whom it names.
+    /// `CLIENT TRACKING`, which is dispatched again once its redirect target is found.
     FindClient,
     Sentinel(SentinelQuery),
     /// `SYNC`, `PSYNC`
     Sync,
     Eventual(eventual::Join),
-    /// `CONFIG SET` of which databases are eventual, with all settings that go with it.
+    /// A `CONFIG SET` that changes which databases are eventual, with all of its settings.
     DeclareEventual(Vec<(String, String)>),
 }
 
 impl ScatterGather {
-    /// Sends each core its question. The reply goes to this client and place. Returns the number of the gather.
+    /// Sends each core its request, and returns the gather's id. The final reply goes to request `seq` of `client`.
     pub fn scatter(
         &mut self,
         mail: &mut Mailbox,
@@ -309,20 +308,20 @@ impl ScatterGather {
         self.last_id
     }
 
-    /// Adds an answer of this core that was not asked for.
+    /// Adds a response that this core computed directly.
     pub fn add_local(&mut self, id: u64, response: CoreResponse) {
         if let Some(gather) = self.in_flight.get_mut(&id) {
             gather.responses.push(response);
         }
     }
 
-    /// Forgets the questions that `predicate` selects, and gives them back.
+    /// Removes and returns the gathers that match `predicate`.
     pub fn take(&mut self, predicate: impl Fn(&Gather) -> bool) -> Vec<Gather> {
         let taken = self.in_flight.extract_if(|_, gather| predicate(gather));
         taken.map(|(_, gather)| gather).collect()
     }
 
-    /// Takes an answer. Gives the question back when it was the last one.
+    /// Records a response. Returns the gather once it is complete.
     pub fn on_response(&mut self, id: u64, response: CoreResponse) -> Option<Gather> {
         let gather = self.in_flight.get_mut(&id)?;
         gather.responses.push(response);
@@ -334,7 +333,7 @@ impl ScatterGather {
     }
 }
 
-/// The same question for each of `cores`.
+/// Pairs each of `cores` with the same request.
 pub fn to_each_core(
     cores: impl IntoIterator<Item = usize>,
     request: CoreRequest,

@@ -1,7 +1,7 @@
-//! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`: there is no index by slot, so the shard that
-//! owns the slot is walked, a slice a turn.
+//! `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`. There is no index by slot, so the shard that owns the slot is
+//! scanned, one slice per iteration.
 //!
-//! Keys that are there throughout are met exactly once; of those that come and go meanwhile, some.
+//! Keys that exist throughout the scan are seen exactly once. Keys added or removed during it may be missed.
 
 use crate::limits::SLOT_SCAN_KEYS;
 use crate::shard::Shard;
@@ -10,26 +10,25 @@ use crate::slot::slot_of;
 use super::outbox::Outboxes;
 use super::scatter_gather::{CoreResponse, ScatterGather};
 
-/// A walk of this core's shard for another core, or for itself.
+/// A scan of this core's shard, on behalf of any core.
 pub(in crate::node) struct SlotScan {
-    /// Whom to answer, under which number.
+    /// The requesting core.
     pub from: usize,
     pub request_id: u64,
     pub db: u8,
     pub slot: u16,
-    /// Keys wanted; `None`: only their count.
+    /// The maximum number of keys to return; `None` only counts them.
     pub keys_max: Option<usize>,
     /// The shard's fence when the scan was requested.
     pub fence: u64,
-    /// Where to go on, in the table's order.
+    /// The position in the table's order at which to resume.
     pub cursor: u64,
     pub keys: Vec<Vec<u8>>,
     pub count: usize,
 }
 
 impl ScatterGather {
-    /// Goes on with the oldest walk under way, once a turn. Answers whether there was one to go
-    /// on with.
+    /// Advances the oldest scan by one slice. Returns whether it did any work.
     pub(in crate::node) fn scan_slot(
         &mut self,
         shard: Option<&Shard>,
@@ -42,7 +41,7 @@ impl ScatterGather {
         let Some(shard) = shard else {
             return false;
         };
-        // What returns the lent keys, or passes the fence, wakes this core.
+        // The message that returns the lent keys, or passes the fence, wakes this core.
         if !shard.is_free() || !shard.has_passed(scan.fence) {
             return false;
         }

@@ -1,6 +1,6 @@
 //! Which users a core authenticates against.
 //!
-//! A restarted member applies the log after its checkpoint only when a leader says what is committed. Until then its
+//! A restarted member applies the log after its checkpoint only when a leader reports what is committed. Until then its
 //! catalog may hold revoked credentials. So the node saves its users whenever they change ([`SavedUsers`]), and uses
 //! those until the catalog has reached them.
 //!
@@ -27,14 +27,14 @@ use crate::rt;
 /// The saved users, as the cores of a node share them.
 pub struct UserFile {
     directory: PathBuf,
-    /// What it held at startup, with the log index.
+    /// The log index and the users that the file held at startup.
     at_start: Option<(u64, Arc<Users>)>,
-    /// The digest of the users than which the disk has no older ones; 0 during a write.
+    /// The digest of the last saved users; the disk holds none older. 0 during a write.
     digest: AtomicU64,
 }
 
 impl UserFile {
-    /// Blocks.
+    /// Reads the file with blocking I/O.
     pub fn open(directory: &Path) -> Arc<UserFile> {
         let saved = SavedUsers::at_startup(directory);
         let at_start = { saved.as_ref() }
@@ -118,7 +118,7 @@ impl UserSource {
         self.is_catching_up
     }
 
-    /// Switches to the catalog if it is current. Returns whether it did just now. A recovered cluster may have a
+    /// Switches to the catalog if it is current. Returns whether it switched in this call. A recovered cluster may have a
     /// shorter log, so the saved index alone is not enough.
     pub fn advance(&mut self, applied_index: u64, has_backlog: bool) -> bool {
         let is_current = match self.source {
@@ -132,7 +132,8 @@ impl UserSource {
         is_current
     }
 
-    /// Has the users of `catalog` saved, by this core if it `is_writer`. Holds its replies meanwhile if it `holds_replies`.
+    /// Saves the users of `catalog` if this core `is_writer`. With `holds_replies`, delays its replies until the save
+    /// ends.
     pub fn save(&mut self, catalog: &Catalog, index: u64, is_writer: bool, holds_replies: bool) {
         let Some(file) = &self.file else { return };
         let saved = SavedUsers::of(catalog, index);

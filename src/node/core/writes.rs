@@ -1,10 +1,9 @@
-//! What this core has on its way to the log: this turn's batch, and the batches before it.
+//! This core's writes on their way to the log: the current batch, and the batches in flight.
 //!
 //! Invariants
-//! - A batch is numbered when it is handed over, from 1. Where in the log the last ones were met is
-//!   kept for WAIT.
-//! - Bytes count as under way until they are refused, or have run on this core's shard: a shard that
-//!   waits holds connections back.
+//! - Batches are numbered from 1 as they are submitted. The log indexes of recent batches are kept for `WAIT`.
+//! - Bytes count as in flight until they are rejected or applied on this core's shard, so a stalled shard applies
+//!   backpressure to connections.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -19,24 +18,23 @@ use crate::shard::{BatchOrigin, Caller};
 /// This core's writes, and the reads that travel with them.
 pub struct Writes {
     core: usize,
-    /// Writes, and reads behind them.
+    /// Writes, and the reads ordered after them.
     batch: Submission,
-    /// Reads over several shards that stand behind no write of their connection.
+    /// Ordered reads that do not follow a write of their connection.
     immediate: Submission,
-    /// Number that the batch will bear.
+    /// The number of the current batch.
     number: u64,
-    /// Bytes of the last batch's writes, up to those of an entry.
+    /// The size of the last batch's writes, capped at that of an entry.
     last_bytes: usize,
-    /// When its first write came.
+    /// When the batch's first write arrived.
     started: Option<Instant>,
-    /// Bytes handed over and not answered; those of them that were delivered.
+    /// Bytes submitted and not yet applied or rejected. `delivered_bytes` is the part that was delivered.
     submitted_bytes: usize,
     delivered_bytes: usize,
     indexes: BatchIndexes,
 }
 
 impl Writes {
-    /// Nothing is under way on `core`.
     pub fn new(core: usize) -> Writes {
         Writes {
             core,
@@ -54,25 +52,25 @@ impl Writes {
         }
     }
 
-    /// Whether more may be taken: what is on its way is within its bound.
+    /// Whether the bytes in flight are below their bound.
     #[inline]
     pub fn has_capacity(&self) -> bool {
         self.in_flight_bytes() < SUBMITTED_BYTES_MAX
     }
 
-    /// Bytes taken and neither refused nor run.
+    /// Bytes accepted and not yet applied or rejected.
     #[inline]
     pub fn in_flight_bytes(&self) -> usize {
         self.submitted_bytes + self.batch.bytes() + self.immediate.bytes()
     }
 
-    /// Whether the batch holds as much as a turn may bring.
+    /// Whether the batch has reached the limit on requests per iteration.
     #[inline]
     pub fn is_batch_full(&self) -> bool {
         self.batch.local.callers.len() >= ITERATION_WRITES_MAX
     }
 
-    /// Number that the batch will bear.
+    /// The number of the current batch.
     #[inline]
     pub fn number(&self) -> u64 {
         self.number
@@ -84,7 +82,7 @@ impl Writes {
         self.batch.local.all
     }
 
-    /// Says so of a batch that is empty.
+    /// The batch must be empty.
     pub fn set_requires_all_voters(&mut self, all_voters: bool) {
         debug_assert!(self.batch.commands.is_empty());
         self.batch.local.all = all_voters;
@@ -102,7 +100,7 @@ impl Writes {
         self.has_writes() && self.batch.commands.len() + bytes > ENTRY_BYTES_SOFT
     }
 
-    /// Adds a write: `write` appends it as `command::mutation` lays it out. `sync`: it is on disk
+    /// Adds a write, which `write` appends in the format of `command::mutation`. With `sync`, the write must be on disk
     /// before it is acknowledged.
     #[inline]
     pub fn push(&mut self, caller: Caller, sync: bool, write: impl FnOnce(&mut Vec<u8>)) {
@@ -110,7 +108,7 @@ impl Writes {
         if commands.is_empty() {
             // The last batch predicts this one, so that it rarely grows by copying.
             commands.reserve(self.last_bytes);
-            // Room for the entry's head.
+            // Reserve space for the entry's header.
             commands.resize(HEAD_BYTES, 0);
             self.started = Some(Instant::now());
         }
@@ -119,8 +117,7 @@ impl Writes {
         self.batch.local.callers.push(caller);
     }
 
-    /// Adds a read that takes a position in the log's order: behind the writes of the batch, or the
-    /// present one.
+    /// Adds a read that is ordered with the log: after the batch's writes, or at the current log position.
     #[inline]
     pub fn push_read(
         &mut self,
@@ -136,8 +133,8 @@ impl Writes {
         local.callers.push(caller);
     }
 
-    /// Takes what is to be handed over, in this order: what runs at the present position goes first,
-    /// since a connection's write behind such a read is in the batch.
+    /// Takes the submissions in the order in which to submit them. Immediate reads go first, because the batch may hold
+    /// a later write of the same connection.
     #[inline]
     pub fn take(&mut self) -> [Option<Submission>; 2] {
         let immediate = Submission {
@@ -171,17 +168,17 @@ impl Writes {
         Some(submission)
     }
 
-    /// So many bytes are handed over.
+    /// Counts `bytes` as in flight.
     pub fn on_submitted(&mut self, bytes: usize) {
         self.submitted_bytes += bytes;
     }
 
-    /// When the first write of the batch came that was taken last, once.
+    /// Takes the arrival time of the last batch's first write.
     pub fn take_started(&mut self) -> Option<Instant> {
         self.started.take()
     }
 
-    /// A batch of this core was delivered, behind the entry at `index`.
+    /// Records that a batch of this core was delivered at log index `index`.
     pub fn on_delivered(&mut self, local: &BatchOrigin, index: u64, has_writes: bool) {
         self.delivered_bytes += local.bytes;
         if has_writes {
@@ -189,18 +186,18 @@ impl Writes {
         }
     }
 
-    /// All that was delivered has run.
+    /// Releases the delivered bytes once the shard has applied them all.
     pub fn on_applied(&mut self) {
         let delivered = std::mem::take(&mut self.delivered_bytes);
         self.submitted_bytes = self.submitted_bytes.saturating_sub(delivered);
     }
 
-    /// So many bytes were refused.
+    /// Releases the bytes of a rejected batch.
     pub fn on_rejected(&mut self, bytes: usize) {
         self.submitted_bytes = self.submitted_bytes.saturating_sub(bytes);
     }
 
-    /// A batch of this core was answered by another node, whose log had its writes at `index` or before.
+    /// Records that the leader executed a proxied batch of this core, at log index `index` or earlier.
     pub fn on_proxied(&mut self, local: &BatchOrigin, index: u64) {
         self.on_rejected(local.bytes);
         if index > 0 {
@@ -208,14 +205,14 @@ impl Writes {
         }
     }
 
-    /// An index that is not below the one at which batch `number`, and every one before it, went
-    /// into the log; 0 for number 0, which stands for nothing written.
+    /// An upper bound on the log indexes of batch `number` and all earlier ones. Returns 0 for number 0, which means
+    /// that nothing was written.
     pub fn index_of(&self, number: u64) -> u64 {
         self.indexes.index_of(number)
     }
 }
 
-/// Where in the log the last batches of a core were met: their numbers and the index.
+/// The number and log index of each of a core's recent batches.
 #[derive(Default)]
 struct BatchIndexes(VecDeque<(u64, u64)>);
 
@@ -247,7 +244,7 @@ mod tests {
         for (number, index) in [(1, 10), (2, 10), (4, 15)] {
             indexes.record(number, index);
         }
-        // Number 3 was refused: what came behind it holds for what came before.
+        // Batch 3 was rejected, so the next batch's index is its bound.
         for (number, index) in [(0, 0), (1, 10), (2, 10), (3, 15), (4, 15), (5, 15)] {
             assert_eq!(indexes.index_of(number), index, "{number}");
         }

@@ -8,19 +8,19 @@
 //! | `load` | reads the checkpoint at the start |
 //! | `checkpoint` | writes checkpoints |
 //! | `checkpoint-export` | reads the checkpoint for another node |
-//! | `checkpoint-supply` | reads one that came from another node, for the shards |
+//! | `checkpoint-supply` | reads a checkpoint received from another node, for the shards |
 //! | `log-segments` | prepares files for the log |
 //! | `log-rows` | writes the log where fjall holds it |
 //! | `log-meta` | writes the vote and the node's id |
-//! | `helper` | one for each core: calls that may block, as reads of cold files |
+//! | `helper` | one for each core: calls that may block, such as reads of cold files |
 //! | `file` | with epoll: the file operations of a core |
 //! | `resolve` | looks up a host's name |
-//! | `heartbeat` | speaks for a leader whose core is busy |
+//! | `heartbeat` | sends heartbeats for a leader whose core is busy |
 //! | `discard` | frees large memory |
-//! | `changes` | keeps the change feed |
+//! | `changes` | writes the change feed |
 //!
-//! A node of a cluster accepts clients at once: it may have to hear the rest of the log from the others. A
-//! node that is alone first applies all of its log.
+//! A cluster member accepts clients at once, because it may need its peers for the rest of the log. A standalone node
+//! first applies its whole log.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -53,7 +53,7 @@ use crate::shard::Shard;
 use super::front::Front;
 use super::main_task::Core;
 
-/// Chunks of the checkpoint that wait for a shard while it is loaded.
+/// Checkpoint chunks queued per shard during loading.
 const LOAD_QUEUE_CHUNKS: usize = 16;
 
 /// A running node.
@@ -67,12 +67,12 @@ pub struct Running {
     _lock: DirectoryLock,
 }
 
-/// Starts the cores on `layout` with the CPUs `cpus` (empty: none is pinned). `front` makes the
-/// wires of each, on its own thread.
+/// Starts the cores of `layout`, pinned to `cpus` unless that is empty. `front` creates each core's client front end on
+/// that core's thread.
 ///
 /// # Errors
-/// When the directory cannot be used, or the process has no descriptors or threads left.
-/// Everything else ends the core that meets it, and [`Running::wait`] says so.
+/// If the directory is unusable, or the process is out of descriptors or threads. Any later error stops its core and is
+/// returned by [`Running::wait`].
 pub fn start<F, M>(
     config: Config,
     layout: Layout,
@@ -139,7 +139,7 @@ where
                     "core {core} panicked: stopping the node"
                 )))
             });
-            // The node is gone when nobody listens.
+            // Sending fails only if the node has been dropped.
             let _ = sender.send(Event::CoreEnded(core, result));
         }));
     }
@@ -154,14 +154,14 @@ where
     })
 }
 
-/// What a load hands each core, and its end.
+/// Each core's channel of checkpoint chunks, and the channel for the result of loading.
 type LoadChannels = (
     Vec<Option<Receiver<Vec<u8>>>>,
     Receiver<Result<Store, Fatal>>,
 );
 
-/// Reads the newest checkpoint on threads of its own, each shard's part to its core. Its log index is
-/// in `loaded_index` before any part ends.
+/// Loads the newest checkpoint in the background and sends each shard's part to its core. Sets `loaded_index` before
+/// any chunk channel closes.
 fn spawn_load(
     directory: PathBuf,
     layout: Layout,
@@ -179,7 +179,7 @@ fn spawn_load(
         let store = Store::open(&directory)?;
         let logged_tenth = AtomicU64::new(0);
         let progress = |entries: u64, total: u64| {
-            // A line for every tenth.
+            // Log progress every 10 %.
             let tenth = entries * 10 / total.max(1);
             if logged_tenth.fetch_max(tenth, Ordering::Relaxed) < tenth {
                 tracing::info!("checkpoint: {entries} of {total} keys loaded");
@@ -208,7 +208,7 @@ fn spawn_load(
 }
 
 impl Running {
-    /// Where to send [`Event::StopRequested`].
+    /// The channel on which to send [`Event::StopRequested`].
     pub fn sender(&self) -> Sender<Event> {
         self.sender.clone()
     }
@@ -218,7 +218,7 @@ impl Running {
         self.changes.clone()
     }
 
-    /// How to wake each core, by its number.
+    /// The doorbells that wake the cores, indexed by core.
     pub fn doorbells(&self) -> &[Doorbell] {
         &self.doorbells
     }
@@ -254,17 +254,17 @@ impl Running {
     }
 }
 
-/// One core from its first breath to its last.
+/// Everything that a core's thread needs to start and run.
 struct CoreStart {
     core: usize,
     layout: Layout,
     cpu: Option<usize>,
     config: Config,
-    /// The shard's part of the checkpoint, where the core has a shard.
+    /// The shard's part of the checkpoint, if the core has a shard.
     chunks: Option<Receiver<Vec<u8>>>,
-    /// The log index of the checkpoint, where there is one.
+    /// The log index of the checkpoint, if there is one.
     loaded_index: Arc<OnceLock<u64>>,
-    /// The store, when it is loaded, on the Raft core.
+    /// On the Raft core: receives the store once it is loaded.
     store: Option<Receiver<Result<Store, Fatal>>>,
     stop: Arc<AtomicBool>,
     undrained: Arc<AtomicUsize>,
@@ -279,7 +279,7 @@ impl CoreStart {
         mesh: Mesh<Message>,
         front: &dyn Fn(usize) -> Result<F, Fatal>,
     ) -> Result<(), Fatal> {
-        // The listeners are made first: a port in use is said before anything is loaded.
+        // Bind the listeners first, so that a port conflict is reported before the checkpoint is loaded.
         let front = front(self.core)?;
         let mut shard = self
             .layout

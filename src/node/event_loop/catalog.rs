@@ -16,12 +16,11 @@ use crate::resp::{Error, encode_error};
 use crate::session::Role;
 use crate::shard::{UnblockReason, WaiterId};
 
-/// What is said of a wrong password.
 const WRONG_PASSWORD: Error =
     Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
 
 impl Engine {
-    /// Takes over what the log has made of the catalog. Once a turn.
+    /// Adopts the shard's catalog if it has changed. Called once per iteration.
     #[inline]
     pub(super) fn poll_catalog(&mut self) {
         if let Some(shard) = &self.shard
@@ -36,7 +35,6 @@ impl Engine {
         }
     }
 
-    /// The catalog is this from now on.
     #[cold]
     pub(super) fn on_catalog_change(&mut self, catalog: Arc<Catalog>) {
         self.config.follow(catalog.settings());
@@ -57,7 +55,7 @@ impl Engine {
         }
     }
 
-    /// Raft core: opens the node once all that its log held has run and its settings hold.
+    /// Raft core: starts serving once the log is replayed and this node's settings are in effect.
     pub(super) fn serve_when_ready(&mut self) {
         let Some(raft) = &self.raft else { return };
         if raft.shards_recovering.get() > 0 {
@@ -66,8 +64,8 @@ impl Engine {
         if !raft.is_ready_to_serve(&self.catalog) {
             return self.propose_catalog_change();
         }
-        // Alone, a node knows its users by itself: every core hears of that before anybody asks. Where this core
-        // has not heard of it either, the next tick looks again.
+        // A standalone node needs no leader to know its users, and every core must learn that before a client connects.
+        // If this core's status does not show it yet, the next tick retries.
         let is_standalone = raft.is_standalone();
         self.broadcast_status();
         if is_standalone && self.status.has_peers() {
@@ -82,9 +80,9 @@ impl Engine {
         self.start_serving();
     }
 
-    /// Raft core: proposes what this node has to write into the catalog.
+    /// Raft core: proposes this node's pending catalog change, if any.
     pub(super) fn propose_catalog_change(&mut self) {
-        // A witness has its catalog for itself, and no say in that of the others.
+        // A witness has a private catalog and must not change the replicated one.
         let raft = self.raft.as_ref().filter(|raft| !raft.group.is_witness());
         let change = raft.and_then(|raft| {
             let mut change = raft.catalog_change(&self.catalog);
@@ -103,7 +101,7 @@ impl Engine {
             });
     }
 
-    /// Has connections follow a change of users. Once a turn.
+    /// Applies changes of ACL users to the connections. Called once per iteration.
     #[inline]
     pub(super) fn poll_users(&mut self, clients: &mut impl Clients) {
         let is_steady = self.are_users_known && self.user_source.is_catalog();
@@ -164,7 +162,7 @@ impl Engine {
         }
     }
 
-    /// The user of a connection as it is now, unless the connection has to go.
+    /// The current version of a connection's user, or `None` if the connection must be closed.
     fn current_user(&self, id: u64, client: &Client) -> Option<Arc<User>> {
         let before = client.session.login.user()?;
         let current = self.users.get(before.name());
@@ -185,8 +183,8 @@ impl Engine {
         }
     }
 
-    /// Has the shards look at the waits of connections whose users have changed. Where it is not known yet
-    /// whether a command has to wait, the next turn looks again.
+    /// Asks the shards to check the ACL permissions of blocked connections whose users have changed. If it is not known
+    /// yet whether a command blocks, the next iteration retries.
     #[cold]
     fn recheck_blocked_clients(&mut self, clients: &mut impl Clients) {
         for id in std::mem::take(&mut self.deferred.changed_user_clients) {
@@ -210,7 +208,7 @@ impl Engine {
         }
     }
 
-    /// The user of a waiter of this core's shard has changed.
+    /// Checks a waiter on this core's shard against its changed user.
     pub(super) fn recheck_waiter(
         &mut self,
         waiter: WaiterId,
@@ -222,7 +220,7 @@ impl Engine {
         });
     }
 
-    /// Sends the answers to wrong passwords that are due. Answers whether there were any.
+    /// Sends the delayed `WRONGPASS` replies that are due. Returns whether there were any.
     pub(super) fn reply_to_failed_auths(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         while let Some((id, seq)) = self.auth_throttle.pop_due() {

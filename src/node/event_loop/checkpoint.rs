@@ -8,11 +8,11 @@ use crate::node::core::message::Message;
 use crate::rt::{self, Parker};
 use crate::shard::{CaptureStep, ReplaceStep};
 
-/// What a shard captures in a microsecond: 64 KiB took 130 us (small values, release profile).
+/// A shard's capture throughput: 64 KiB took 130 us (small values, release profile).
 const CAPTURE_BYTES_PER_US: usize = 500;
 
 impl Engine {
-    /// Goes on with a checkpoint under way. Answers whether it took time.
+    /// Captures the next slice of a running checkpoint. Returns whether it did any work.
     pub fn capture_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let Some(shard) = &mut self.shard else {
             return false;
@@ -25,7 +25,7 @@ impl Engine {
             CaptureStep::Idle => return false,
             CaptureStep::Slice => {}
             CaptureStep::Full(sink, bytes) => {
-                // One waits for room, however many turns come before it.
+                // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.awaits_capacity.replace(true) {
                     let (is_waiting, parker) =
                         (self.deferred.awaits_capacity.clone(), parker.clone());
@@ -42,7 +42,7 @@ impl Engine {
                     .send(self.layout.raft_core, Message::Captured(result));
             }
         }
-        // Old images may have held deliveries back.
+        // Deliveries may have been waiting for saved pre-images to drain.
         let mut link = self.outbox.link(&mut self.metrics, clients);
         shard.run(&mut link);
         self.release_applied();
@@ -58,14 +58,14 @@ impl Engine {
             .filter(|_| !self.deferred.awaits_capacity.get())
     }
 
-    /// Goes on with a keyspace that is being replaced: one chunk a turn, so that connections and
-    /// the Raft tasks of this core have theirs. Answers whether it took time.
+    /// Installs one chunk of the leader's checkpoint per iteration, so that connections and Raft tasks also get to run.
+    /// Returns whether it did any work.
     pub fn install_step(&mut self, clients: &mut impl Clients, parker: &Parker) -> bool {
         let now_ms = self.leader_ms();
         let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_replacing()) else {
             return false;
         };
-        // It comes from what other nodes have changed, and nobody has told this one.
+        // The checkpoint contains changes that this node never saw, so the feed has a gap.
         if let (Some(change_buffer), Some(index)) =
             (&mut self.outbox.change_buffer, shard.replaced_at())
         {
@@ -73,13 +73,13 @@ impl Engine {
         }
         let skipped = shard.replaced_at().filter(|_| shard.id() == 0);
         let mut link = self.outbox.link(&mut self.metrics, clients);
-        // Who has read the old keys is told once the new ones are here.
+        // Tracking clients are invalidated once the new keys are in place.
         link.outbox.tracking.clear_readers();
         match shard.replace_step(now_ms, &mut link) {
             ReplaceStep::Idle => return false,
             ReplaceStep::Chunk => {}
             ReplaceStep::Pending(reader) => {
-                // One waits for the next chunk, however many turns come before it.
+                // Spawn only one waiting task, however many iterations pass.
                 if !self.deferred.awaits_chunk.replace(true) {
                     let (is_waiting, parker) = (self.deferred.awaits_chunk.clone(), parker.clone());
                     let shard = shard.id();

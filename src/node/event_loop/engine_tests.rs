@@ -1,4 +1,4 @@
-//! What one core counts as under way, without a group.
+//! One core's accounting and bounds for work in flight, tested without a Raft group.
 
 use std::sync::Arc;
 
@@ -27,7 +27,6 @@ use crate::shard::{BatchOrigin, Delivery, Part, Shard};
 use crate::slot::slot_of;
 use crate::value::{Text, Value};
 
-/// Nobody is connected.
 pub struct NoClients;
 
 impl Clients for NoClients {
@@ -69,7 +68,7 @@ fn first_core_of(doorbells: &[Doorbell]) -> Engine {
     )
 }
 
-/// Who watches on the core that takes a request late in its turn is shown it in the next one.
+/// A line for a monitor on the request's own core is sent in the next iteration.
 #[test]
 fn flush_keeps_monitor_lines_for_the_local_core() {
     let mut engine = first_core_of(&[(); 2].map(|()| Doorbell::new().unwrap()));
@@ -97,7 +96,7 @@ fn sets(keys: std::ops::Range<usize>, value: &[u8]) -> (BatchOrigin, Vec<u8>) {
     (local, commands)
 }
 
-/// Counts a batch as under way and delivers it.
+/// Counts a batch as in flight and delivers it.
 fn deliver(engine: &mut Engine, id: u64, (local, commands): (BatchOrigin, Vec<u8>)) {
     engine.writes.on_submitted(local.bytes);
     let delivery = Delivery {
@@ -116,7 +115,7 @@ fn deliver(engine: &mut Engine, id: u64, (local, commands): (BatchOrigin, Vec<u8
     run_until_idle(engine);
 }
 
-/// Lets the engine go on until only something else can help.
+/// Runs iterations until the shard is idle or waits for an external event.
 fn run_until_idle(engine: &mut Engine) {
     loop {
         engine.start_iteration();
@@ -127,8 +126,7 @@ fn run_until_idle(engine: &mut Engine) {
     }
 }
 
-/// One batch that was refused gives back its own bytes: those of the others are under way still,
-/// also those of its reads that go on.
+/// Other batches stay in flight, and so do the rejected batch's reads if they still run.
 #[test]
 fn rejected_batch_releases_only_its_own_bytes() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -153,8 +151,7 @@ fn rejected_batch_releases_only_its_own_bytes() {
     }
 }
 
-/// What waited for a checkpoint and ran with one of its turns is under way no more: nothing else
-/// may come that would say so.
+/// Deliveries that a capture step unblocks must be released by that step, because no further message may arrive.
 #[test]
 fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
     let dir = tempfile::tempdir().unwrap();
@@ -179,7 +176,7 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
         };
         let message = Message::Deliver(Arc::new(capture));
         engine.outbox.mail.to_self.push_back(message);
-        // More than may be captured early is overwritten: the last batch waits.
+        // The overwritten values exceed the budget for pre-images, so the last batch waits.
         deliver(&mut engine, 3, sets(0..8, b"new"));
         deliver(&mut engine, 4, sets(0..8, b"newer"));
         assert!(engine.shard.as_ref().unwrap().backlog() > 0);
@@ -193,7 +190,6 @@ fn deliveries_unblocked_by_a_checkpoint_release_their_bytes() {
     });
 }
 
-/// Has a connection ask for something.
 fn dispatch(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
     let words = OwnedArgs::new(words);
     let args = words.args();
@@ -201,7 +197,7 @@ fn dispatch(engine: &mut Engine, client: &mut Client, words: &[&str]) -> Flow {
     engine.dispatch(client, 1, &resolved, args)
 }
 
-/// Answers the versions that were asked for, whose places begin at `first`.
+/// Completes `count` pending key version requests, starting at sequence number `first`.
 fn complete_versions(client: &mut Client, first: u32, count: u32) {
     for number in first..first + count {
         client.complete(number, true, &mut |out| out.extend_from_slice(b":5\r\n"));
@@ -210,8 +206,7 @@ fn complete_versions(client: &mut Client, first: u32, count: u32) {
 
 const TOO_LARGE: &[u8] = b"-ERR the transaction is too large\r\n";
 
-/// What is watched is bounded as the transaction is, with what was just asked for, and comes to
-/// nothing with it.
+/// Watched keys, pending ones included, count towards the transaction's size limit until it ends.
 #[test]
 fn watch_is_bounded_by_the_transaction_size_limit() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -233,7 +228,7 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
                 Flow::Continue
             );
         }
-        // Neither version has come yet.
+        // Neither version has arrived yet.
         dispatch(&mut engine, &mut client, &["watch", ""]);
         assert!(client.out.is_empty());
         complete_versions(&mut client, seq, 2);
@@ -253,7 +248,6 @@ fn watch_is_bounded_by_the_transaction_size_limit() {
     }
 }
 
-/// One WATCH awaits no more than any pipeline may.
 #[test]
 fn watch_is_bounded_by_the_outstanding_reply_limit() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -273,8 +267,7 @@ fn watch_is_bounded_by_the_outstanding_reply_limit() {
     assert_eq!(client.out, b"+OK\r\n+OK\r\n");
 }
 
-/// What is answered at once waits behind what is not, and is bounded as that is: in number, and in
-/// bytes.
+/// Ready replies that queue after a pending one are bounded both in number and in bytes.
 #[test]
 fn replies_that_wait_for_an_older_one_are_bounded() {
     let mut engine = engine(&Doorbell::new().unwrap());
@@ -301,8 +294,7 @@ fn replies_that_wait_for_an_older_one_are_bounded() {
     }
 }
 
-/// However many keys fall due at one moment, a turn proposes to remove a few, and the next ones only
-/// once those are gone.
+/// An iteration proposes a bounded number of removals, and the next batch waits until that one is done.
 #[test]
 fn keys_expiring_together_are_removed_in_bounded_batches() {
     let mut engine = engine(&Doorbell::new().unwrap());

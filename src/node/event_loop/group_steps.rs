@@ -9,7 +9,7 @@ use crate::node::groups::Forwarded;
 use crate::shard::{Forward, Shard};
 
 impl Engine {
-    /// Hands the turn's commands for other groups to the Raft core.
+    /// Submits the iteration's commands for other groups to the Raft core.
     #[inline]
     pub(super) fn submit_forwards(&mut self) {
         if !self.outbox.partition.forwards.is_empty() {
@@ -23,7 +23,7 @@ impl Engine {
         }
     }
 
-    /// Raft core: takes commands for other groups.
+    /// Raft core: queues commands for other groups.
     pub(super) fn queue_forwards(&mut self, forwards: Vec<Forward>) {
         if let Some(groups) = self.raft.as_ref().and_then(|raft| raft.groups.as_ref()) {
             return groups.forward(forwards);
@@ -85,7 +85,8 @@ impl Engine {
         }
     }
 
-    /// The group's slots have changed: what clients have cached or replicated no longer follows from its log.
+    /// Invalidates client caches and Redis replicas, which the log cannot bring up to date after the group's slots
+    /// change.
     pub(super) fn on_slots_changed(&mut self) {
         self.outbox.tracking.clear_readers();
         self.outbox
@@ -104,7 +105,7 @@ impl Engine {
         }
     }
 
-    /// Continues to drop the keys of other groups. Returns whether that took time.
+    /// Continues to drop the keys of other groups. Returns whether it did any work.
     #[inline]
     pub(super) fn drop_unowned_step(&mut self) -> bool {
         let has_run = self.shard.as_mut().is_some_and(Shard::poll_drop);
@@ -121,7 +122,7 @@ impl Engine {
         }
     }
 
-    /// About ten times a second.
+    /// Called about ten times a second.
     pub(super) fn tick_groups(&mut self) {
         self.report_usage();
         self.report_clean_slots();

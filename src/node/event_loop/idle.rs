@@ -1,4 +1,4 @@
-//! Notices that a core has become idle after real work, so that it can give its buffers back.
+//! Notices that a core has become idle after real work, so that it can release its buffers.
 
 /// Ticks over which activity is judged: a second.
 const TICKS: u32 = 10;
@@ -7,7 +7,7 @@ const TICKS: u32 = 10;
 /// must rarely cause one.
 const WORK_MIN: u64 = 10_000;
 
-/// Units of work in a second up to which a core is idle: monitoring goes on.
+/// Units of work per second up to which a core counts as idle. This allows for monitoring traffic.
 const IDLE_WORK_MAX: u64 = 200;
 
 /// Bytes of a connection's input that count as one unit, as a busy iteration of the event loop does.

@@ -21,7 +21,7 @@ use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReas
 use crate::slot::ShardSet;
 
 impl Engine {
-    /// Takes what came from other cores and from the log. Answers whether anything did.
+    /// Handles messages from other cores and from the log. Returns whether there were any.
     pub fn receive(&mut self, clients: &mut impl Clients) -> bool {
         self.outbox.refresh_observers();
         let mut did_work = self.purge_closed_clients(clients);
@@ -32,7 +32,7 @@ impl Engine {
             did_work = true;
             self.run_reads(from, &reads, clients);
         }
-        // Takes all that was queued before, and ends even if other cores keep sending.
+        // Drains everything queued so far, but terminates even if other cores keep sending.
         for _ in 0..self.outbox.mail.mesh.capacity() {
             let Some((from, message)) = self.outbox.mail.mesh.receive() else {
                 break;
@@ -64,7 +64,7 @@ impl Engine {
         did_work
     }
 
-    /// Forgets connections that have closed. Returns whether there is more to do.
+    /// Drops the state of closed connections. Returns whether there is more to do.
     fn purge_closed_clients(&mut self, clients: &mut impl Clients) -> bool {
         for id in clients.take_closed() {
             self.outbox.pubsub.remove_client(id);
@@ -76,7 +76,7 @@ impl Engine {
         self.outbox.pubsub.clean_up() | self.outbox.tracking.clean_up()
     }
 
-    /// Raft core: takes what other nodes have sent for pub/sub and eventual databases. Returns whether they had.
+    /// Raft core: handles peers' messages for pub/sub and eventual databases. Returns whether there were any.
     fn receive_from_peers(&mut self) -> bool {
         let queries = self.outbox.pubsub.receive_from_peers(&mut self.outbox.mail);
         let has_messages = queries.is_some();
@@ -133,7 +133,7 @@ impl Engine {
         }
     }
 
-    /// Goes on with deliveries that the last turn had no time for. Answers whether it did.
+    /// Resumes deliveries that did not fit into the last iteration. Returns whether there were any.
     fn resume_applying(&mut self, clients: &mut impl Clients) -> bool {
         let interrupted = self.shard.as_mut().filter(|shard| shard.is_interrupted());
         let Some(shard) = interrupted else {
@@ -144,7 +144,7 @@ impl Engine {
         true
     }
 
-    /// Sends what the sequencer has ready, and what was worked for beside it.
+    /// Sends the sequencer's output and the background tasks' responses to their cores.
     fn dispatch_outgoing(&mut self, clients: &mut impl Clients) -> bool {
         let Some(raft) = &self.raft else {
             return false;
@@ -155,14 +155,14 @@ impl Engine {
             did_work = true;
             self.outbox.respond(from, request_id, response);
         }
-        // Deliveries that the shard has no time for are as well kept where they are counted.
+        // While shards lag, leave deliveries in the sequencer, which accounts for them.
         let is_backlogged = |engine: &Engine| {
             engine.outbox.mail.mesh.is_backed_up()
                 || engine.shard.as_ref().is_some_and(Shard::is_interrupted)
         };
         while !is_backlogged(self) {
             let Some(outgoing) = sequencer.next_outgoing() else {
-                // No read may see a shard before all that was acknowledged has run on it.
+                // No read may see a shard before it has applied every acknowledged write.
                 if self.raft.as_ref().is_some_and(|raft| raft.recovered.take()) {
                     did_work = true;
                     for shard in 0..self.layout.shards {
@@ -298,7 +298,7 @@ impl Engine {
             }
             Message::UserChanged(waiter, user) => self.recheck_waiter(waiter, &user, clients),
             Message::Psync(message) => {
-                // To look the connection up has it flushed.
+                // Looking the connection up marks it for flushing.
                 if let Some(id) = self.outbox.psync.receive(message, &mut self.outbox.mail) {
                     clients.client(id);
                 }
@@ -370,8 +370,8 @@ impl Engine {
         }
     }
 
-    /// Makes room for what was delivered once it has run: a shard that waits holds connections
-    /// back.
+    /// Reports progress to the change feed, and releases the bytes in flight once the shard has no backlog. Until then
+    /// they apply backpressure to connections.
     pub(in crate::node) fn release_applied(&mut self) {
         if let (Some(change_buffer), Some(shard)) = (&mut self.outbox.change_buffer, &self.shard) {
             let catalog = shard.catalog();
@@ -383,7 +383,7 @@ impl Engine {
         }
     }
 
-    /// Runs reads of core `from`. What the turn has no time for comes again with the next.
+    /// Runs reads for core `from`. Those that do not fit into this iteration are deferred to the next.
     fn run_reads(&mut self, from: usize, reads: &Commands, clients: &mut impl Clients) {
         self.last_unblocked_ms = self.now_ms;
         let now_ms = self.leader_ms();
@@ -434,7 +434,7 @@ impl Engine {
         }
     }
 
-    /// Tells the connections of a batch that it was refused.
+    /// Sends an error to the clients of a rejected batch.
     fn on_batch_rejected(
         &mut self,
         batch: &BatchOrigin,
@@ -443,7 +443,7 @@ impl Engine {
     ) {
         let error = Error::new(reason.to_string());
         self.deferred.expiry.on_batch_done(batch.number);
-        // Refused for good, its reads have gone on.
+        // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         let read_bytes = if reads_continue { batch.reads.len() } else { 0 };
         self.writes
@@ -462,7 +462,7 @@ impl Engine {
         }
     }
 
-    /// Gives the connections of a batch the replies of another node.
+    /// Delivers the leader's replies to the clients of a proxied batch.
     fn on_leader_replies(
         &mut self,
         batch: &BatchOrigin,
@@ -486,7 +486,7 @@ impl Engine {
         }
     }
 
-    /// Tells the connections of a batch that every voter has it on disk, or that this is not known.
+    /// Releases the held replies of a batch at durability `all`, or replaces them with an error unless `is_acked`.
     fn on_batch_released(
         &mut self,
         batch: &BatchOrigin,
@@ -511,7 +511,7 @@ impl Engine {
         };
         let was_lent = shard.is_lent();
         shard.receive(message);
-        // Before it goes on: it may lend its keyspace again at once.
+        // Do this before the shard resumes, because it may lend its keyspace again at once.
         if !shard.is_lent() {
             if was_lent {
                 self.catch_up_maintenance();
@@ -529,7 +529,7 @@ impl Engine {
     }
 }
 
-/// Why the replies to a batch that is to be on the disk of every voter cannot say so.
+/// The reply to a write at durability `all` that some voter has not acknowledged.
 static NOT_ON_ALL_VOTERS: Error = Error::fixed(
     "UNCERTAIN the write is committed on a quorum and applied, but not known to be on the disk of every \
      voter",

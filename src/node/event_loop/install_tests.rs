@@ -1,5 +1,5 @@
-//! A whole node without wires is given another node's checkpoint, on one shard and on four, and is
-//! started again from what lies on its disk at each moment of that.
+//! Installs another node's checkpoint on a complete node without clients, with one shard and with four, and restarts
+//! from the disk state at each stage.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -33,10 +33,10 @@ use crate::slot::slot_of;
 use crate::sync::block_on;
 use crate::value::Digest;
 
-/// Something to do on the Raft core.
+/// A job to run on the Raft core.
 type Job = Box<dyn FnOnce(&Raft) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// Stands in front of each core and looks at it about ten times a second.
+/// A front end that samples its core about ten times a second.
 struct Probe {
     core: usize,
     open: bool,
@@ -45,10 +45,10 @@ struct Probe {
     states: Arc<Mutex<Vec<State>>>,
 }
 
-/// What a shard last showed.
+/// The latest sample of a shard.
 #[derive(Debug, Clone, Copy, Default)]
 struct State {
-    /// Looks so far, while the node served and nothing waited.
+    /// Samples taken while the node was serving and had no backlog.
     samples: u64,
     digest: Digest,
 }
@@ -147,7 +147,7 @@ impl Running {
         })
     }
 
-    /// Does something on the Raft core and waits for what it comes to.
+    /// Runs a job on the Raft core and returns its result.
     fn on_raft<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Raft) -> LocalBoxFuture<'static, T> + Send + 'static,
@@ -192,7 +192,7 @@ impl Running {
         })
     }
 
-    /// The digest of all shards, as soon as each has run all it was given.
+    /// The digest of all shards, once each has applied its deliveries.
     fn digest(&self) -> Digest {
         let first: Vec<u64> = self
             .states
@@ -203,7 +203,7 @@ impl Running {
             .collect();
         for _ in 0..3000 {
             let states = self.states.lock().unwrap().clone();
-            // The second look began after the question.
+            // Only the second sample is certain to have started after this call.
             if states
                 .iter()
                 .zip(&first)
@@ -219,7 +219,7 @@ impl Running {
     }
 
     fn stop(self) -> Result<(), Fatal> {
-        // Gone where the node has stopped by itself.
+        // Sending fails if the node has already stopped.
         let _ = self.node.sender().send(Event::StopRequested);
         self.node.wait()
     }
@@ -285,7 +285,7 @@ fn copy_now(dir: &Path, to: PathBuf) -> PathBuf {
     }
 }
 
-/// Far ahead of what the node has.
+/// A position far ahead of the node's log.
 fn ahead_of(position: Position) -> Position {
     Position {
         index: position.index + 1000,
@@ -310,7 +310,7 @@ fn run_install(shards: usize) {
     };
 
     let mut crashes = vec![(crash("before"), old)];
-    // What does not come to its end changes nothing.
+    // An incomplete transfer changes nothing.
     let half = (meta.clone(), pieces[..pieces.len() / 2].to_vec());
     running.on_raft(move |raft| {
         let state_machine = raft.state_machine.clone();
@@ -353,7 +353,7 @@ fn run_install(shards: usize) {
         .recv_timeout(Duration::from_secs(30))
         .expect("installed");
     assert_eq!(running.digest(), new);
-    // The log still has its old beginning and ends before the checkpoint.
+    // The log is not purged yet, and ends before the checkpoint.
     crashes.push((crash("installed"), new));
     running.on_raft(move |raft| {
         let log = raft.log.clone();
@@ -382,8 +382,7 @@ fn install_on_four_shards_survives_a_crash_at_each_stage() {
     run_install(4);
 }
 
-/// A checkpoint of the node's own ends early when another node's comes, and its next one is of the
-/// state that came.
+/// The next local checkpoint then captures the installed state.
 #[test]
 fn incoming_checkpoint_aborts_a_local_one() {
     let dir = tempfile::tempdir().unwrap();
@@ -405,7 +404,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
             let receive = state_machine.receive(meta.clone(), chunks(&pieces));
             let (local, token) = futures::join!(group.checkpoint(), receive);
             let token = token.unwrap();
-            // Nor does one begin until the other is in place.
+            // No local checkpoint starts until the received one is installed.
             let early = state_machine.build_checkpoint(position).await;
             assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
             assert!(
@@ -415,12 +414,12 @@ fn incoming_checkpoint_aborts_a_local_one() {
                     .is_err()
             );
             state_machine.install(meta.clone(), token).await.unwrap();
-            // Nor may one get ahead of the log, which openraft purges after an install.
+            // A checkpoint must not get ahead of the log, which openraft purges after an install.
             let ahead = state_machine.build_checkpoint(position).await.unwrap_err();
             assert!(ahead.to_string().contains("not durable"), "{ahead}");
             log.purge(position).await.unwrap();
             let next = state_machine.build_checkpoint(position).await.unwrap();
-            // What is let go makes room: not even its stream was looked at.
+            // Dropping a received checkpoint without installing it allows local ones again.
             drop(
                 state_machine
                     .receive(meta.clone(), chunks(&pieces))
@@ -428,7 +427,7 @@ fn incoming_checkpoint_aborts_a_local_one() {
                     .unwrap(),
             );
             state_machine.build_checkpoint(position).await.unwrap();
-            // So does what did not come to its end.
+            // So does an incomplete transfer.
             assert!(
                 state_machine
                     .receive(meta, chunks(&pieces[..3]))

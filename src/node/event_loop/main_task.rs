@@ -17,27 +17,26 @@ use crate::rt::{self, Completion, Parker, Ring, allocator, blocking, preempt};
 use super::front::Front;
 use super::idle::{BYTES_PER_UNIT, IdleWatch};
 
-/// How often a core looks after expiry and idle connections, in ms.
+/// Interval of periodic work, such as expiry and idle timeouts.
 const TICK_MS: u64 = 100;
 
-/// Turns that the executor's other tasks get, at most, to bring an entry from proposal to
-/// delivery before replies are sent without it.
+/// How often the main task yields so that the Raft tasks can take an entry from proposal to delivery, before it sends
+/// replies without that entry's.
 const RAFT_YIELDS_MAX: usize = 12;
 
-/// Writes of the log for which a core stands still before its turn ends, at most: while one is made,
-/// other cores may bring what the next one carries.
+/// Inline log syncs per iteration, at most. During one, other cores may submit the batches for the next.
 const INLINE_SYNCS_MAX: usize = 4;
 
 /// How long a stopping core waits for replies to be read, in ms.
 const DRAIN_MS: u64 = 2000;
 
-/// For how much of that it carries out what its clients had sent, in ms.
+/// The part of `DRAIN_MS` in which requests that were already received still run.
 const GRACEFUL_MS: u64 = 1000;
 
 const _: () = assert!(GRACEFUL_MS < DRAIN_MS && SHUTDOWN_TRANSFER_TIMEOUT_MS < DRAIN_MS);
 
-/// How long it waits for the kernel to let go of connections that it has given up, in ms: they are
-/// reset, so it takes no time.
+/// How long a stopping core waits for the kernel to release abandoned connections. They are reset, so this is normally
+/// immediate.
 const SOCKET_RELEASE_MS: u64 = 1000;
 
 /// A core's main task.
@@ -52,28 +51,28 @@ pub struct Core<F> {
 }
 
 impl<F: Front> Core<F> {
-    /// Runs until the node stops and its connections are closed, or something fatal.
+    /// Runs until the node stops and its connections are closed, or until a fatal error.
     ///
     /// # Errors
-    /// When the kernel refuses the ring.
+    /// If an operation on the ring fails.
     pub async fn run(&mut self) -> io::Result<()> {
         let deferred = RefCell::new(Vec::new());
         if self.engine.raft.is_none() || self.engine.shard.is_none() {
             return self.run_loop(&deferred).await;
         }
         let (ring, parker) = (self.ring.clone(), self.parker.clone());
-        // While a long script is preempted, Raft runs. Clients' completions wait for the next turn.
+        // While a long script is preempted, Raft runs. Clients' completions wait for the next iteration.
         let serve_raft = async || {
             let mut completions = deferred.take();
             blocking::allow(false);
             for _ in 0..RAFT_YIELDS_MAX {
-                // The main task meets an error of the ring again, and reports it.
+                // The main task will hit the same ring error and report it.
                 let _ = ring.run_inline_writes(&mut completions);
                 let rested = ring.submit_and_wait(&mut completions, true, Duration::ZERO, || true);
                 let _ = rested.await;
             }
             deferred.replace(completions);
-            // Resting has consumed the notifications that were meant for the main task.
+            // Polling the ring has consumed the notifications that were meant for the main task.
             parker.notify();
         };
         preempt::run(self.run_loop(&deferred), serve_raft).await?
@@ -110,7 +109,7 @@ impl<F: Front> Core<F> {
             if self.engine.take_started_serving() {
                 self.front.open(&self.ring);
             }
-            // The wall clock may be set back: then the tick is not waited for.
+            // Tick at once if the wall clock was set back.
             if now_ms >= next_tick_ms || next_tick_ms - now_ms > TICK_MS {
                 next_tick_ms = now_ms + TICK_MS;
                 self.front.tick(&self.ring, &mut self.engine);
@@ -121,7 +120,7 @@ impl<F: Front> Core<F> {
                     allocator::release();
                 }
             }
-            // A proposal, or a write of the log that ended, sets the Raft tasks going.
+            // A proposal or a completed log write makes the Raft tasks runnable.
             let file_op_done = self.ring.take_file_completed();
             if file_op_done {
                 self.engine.on_log_write_done();
@@ -144,18 +143,18 @@ impl<F: Front> Core<F> {
                 let has_fault = self.engine.fault().is_some();
                 let is_graceful = !has_fault && now_ms + DRAIN_MS - GRACEFUL_MS < until_ms;
                 self.front.close(&self.ring, is_graceful);
-                // The others' clients are to have another leader before this one is gone.
+                // Transfer leadership before exiting, so that the other nodes' clients keep a leader.
                 let has_left = has_fault || self.engine.leave(&self.parker) || now_ms >= until_ms;
                 if now_ms >= until_ms {
                     self.front.abandon();
                 }
-                // Until then the kernel may still send from the front's memory.
+                // Until the front end is closed, the kernel may still send from its memory.
                 let is_closed = self.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
                 if !drained && is_closed && has_left && !is_held {
                     drained = true;
                     self.undrained.fetch_sub(1, Ordering::SeqCst);
                 }
-                // Until then the others' clients may wait for this core's shard, or its log.
+                // Until all cores are drained, their clients may need this core's shard or log.
                 let all_drained = self.undrained.load(Ordering::SeqCst) == 0;
                 if drained && (all_drained || has_fault || now_ms >= until_ms) {
                     return Ok(());
@@ -171,7 +170,7 @@ impl<F: Front> Core<F> {
         }
     }
 
-    /// Sends the turn's replies. Returns true if they have to wait instead.
+    /// Sends the iteration's replies. Returns true if they have to wait instead.
     fn flush(&mut self, now_ms: u64) -> bool {
         let is_held = self.engine.holds_replies();
         if !is_held {
@@ -181,8 +180,8 @@ impl<F: Front> Core<F> {
         is_held
     }
 
-    /// Lets the Raft tasks of this executor take the turn's entry as far as it goes without I/O,
-    /// so that its replies leave with this turn's.
+    /// Lets this executor's Raft tasks advance the proposed entry as far as possible without I/O, so that its replies
+    /// are sent in this iteration.
     async fn let_raft_run(&mut self) -> bool {
         let mut any = false;
         for _ in 0..RAFT_YIELDS_MAX {

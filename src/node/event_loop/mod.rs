@@ -1,8 +1,8 @@
-//! A core's event loop, from the node's start to its stop. One iteration is called a turn in the code.
+//! A core's event loop, from startup to shutdown.
 //!
 //! Invariants
 //! - No step takes longer than about a millisecond: the rest waits for the next iteration.
-//! - An idle core sleeps; whoever has work for it wakes it.
+//! - An idle core sleeps, and any thread that queues work for it wakes it.
 
 #[cfg(test)]
 mod apply_tests;

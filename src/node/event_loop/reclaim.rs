@@ -15,11 +15,11 @@ use crate::rt::memory;
 use crate::shard::{Caller, Shard};
 use crate::slot::{SLOTS, shard_of, slot_of};
 
-/// Holes are looked for where they are more than so large a part of what is in use: 1 in 16.
+/// Defragmentation runs when wasted memory exceeds 1/16 of the memory in use.
 const DEFRAG_WASTE_DIVISOR: u64 = 16;
 
 impl Engine {
-    /// Raft core: has the shards look, where memory runs short. Once a turn.
+    /// Raft core: asks the shards for eviction candidates if memory is short. Called once per iteration.
     pub(super) fn poll_eviction(&mut self) {
         let Some(raft) = &self.raft else { return };
         let is_allowed = self.startup.is_serving && self.status.raft.leads() && !self.is_paused();
@@ -35,7 +35,7 @@ impl Engine {
         }
     }
 
-    /// Moves keys together where holes between them take much memory.
+    /// Compacts `parts` parts of the keyspace if fragmentation wastes too much memory.
     #[inline]
     pub(super) fn defragment(&mut self, parts: usize) {
         let wasted = memory::wasted();
@@ -59,7 +59,7 @@ impl Engine {
         self.defragment(1);
     }
 
-    /// Looks for keys that may go, and tells the Raft core.
+    /// Chooses eviction candidates and sends them to the Raft core.
     pub(super) fn find_victims(&mut self, bytes: u64) {
         if self.shard.as_ref().is_some_and(Shard::is_lent) {
             *self.deferred.eviction_bytes.get_or_insert(0) += bytes;
@@ -75,8 +75,8 @@ impl Engine {
         self.outbox.send(self.layout.raft_core, message);
     }
 
-    /// Has accesses recorded as the policy needs them, and on a follower tells the leader of reads. About ten
-    /// times a second.
+    /// Configures access tracking for the eviction policy, and on a follower reports reads to the leader. Called about
+    /// ten times a second.
     pub(super) fn report_reads(&mut self) {
         let is_follower = matches!(self.status.raft.role, RaftRole::Follower { .. });
         if let Some(shard) = &mut self.shard {
@@ -93,7 +93,7 @@ impl Engine {
         self.apply_access_reports();
     }
 
-    /// Raft core of a follower: tells the leader what clients have read.
+    /// Raft core of a follower: reports its clients' reads to the leader.
     pub(super) fn send_access_report(&self, commands: &[u8]) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         if let Some(cluster) = cluster {
@@ -101,7 +101,7 @@ impl Engine {
         }
     }
 
-    /// Raft core: has the shards note what followers' clients have read.
+    /// Raft core: passes the reads that followers reported on to the shards.
     fn apply_access_reports(&mut self) {
         let cluster = self.raft.as_ref().and_then(|raft| raft.cluster.as_ref());
         let reports = cluster.map(|cluster| cluster.rpc.access_reports.take());
@@ -114,7 +114,7 @@ impl Engine {
                 let (command, others) = rest.split_at(head.length);
                 rest = others;
                 if head.id != TOUCH || head.db as usize >= DATABASES {
-                    // Not one of these: whoever sent it speaks something else.
+                    // Not a valid `__touch` command: ignore the rest of the report.
                     break;
                 }
                 let shard = shard_of(head.slot.min(SLOTS as u16 - 1), self.layout.shards);
@@ -133,23 +133,22 @@ impl Engine {
         }
     }
 
-    /// Raft core: takes what a shard has found.
+    /// Raft core: queues a shard's eviction candidates.
     pub(super) fn queue_victims(&mut self, victims: Victims) {
         if let Some(raft) = &self.raft {
             raft.sequencer.add_victims(victims);
         }
     }
 
-    /// Proposes the removal of keys that are past their expiry: one batch at a time, so that
-    /// requests and heartbeats have their turns in between, however many are due. Answers whether
-    /// there were any.
+    /// Proposes the removal of expired keys, one batch at a time so that requests and heartbeats run in between.
+    /// Returns whether there was any work.
     pub fn expire_step(&mut self) -> bool {
         let is_busy = self.eventual.is_enabled() && self.eventual().maintain();
         self.expire_logged() | is_busy
     }
 
     fn expire_logged(&mut self) -> bool {
-        // The leader alone decides what is due, by its clock; of a server that is followed, that one does.
+        // Only the leader expires keys, by its own clock. While the cluster replicates from a source, the source does.
         let is_allowed = self.deferred.expiry.is_due()
             && self.startup.is_serving
             && !self.catalog.has_active_source();
@@ -165,8 +164,7 @@ impl Engine {
         any || more
     }
 
-    /// Puts the removal of keys that are past their expiry into the batch. Answers whether there
-    /// were any, and whether there may be more.
+    /// Adds removals of expired keys to the batch. Returns whether there were any, and whether there may be more.
     pub fn propose_expired(&mut self) -> (bool, bool) {
         let Some(shard) = &mut self.shard else {
             return (false, false);

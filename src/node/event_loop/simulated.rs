@@ -1,5 +1,5 @@
-//! A node in a simulation: its engine, group and cluster as they are, on a virtual disk, with the
-//! turns of [`Core`](super::Core) driven without a kernel's ring.
+//! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the event loop of
+//! [`Core`](super::Core) without a ring.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -34,36 +34,35 @@ use crate::shard::Shard;
 use crate::slot::SlotRange;
 use crate::value::Digest;
 
-/// How often a core looks after expiry, in ms; as in `core`.
+/// Interval of periodic work, as in `main_task`.
 const TICK_MS: u64 = 100;
 
-/// As in `core`.
+/// As in `main_task`.
 const RAFT_YIELDS_MAX: usize = 12;
 
-/// What outlives a node's processes.
+/// The storage that survives a node's restarts.
 pub struct Disks {
     pub log: Rc<dyn Log>,
     /// Acknowledged entries may be missing from the log, by a crash before this start.
     pub may_have_lost: bool,
     pub meta: Rc<MetaDisk>,
     pub checkpoint_db: Arc<CheckpointDb>,
-    /// Set by the log when one of its writes has ended.
+    /// Set by the log when one of its writes has completed.
     pub write_ended: Rc<Cell<bool>>,
 }
 
 /// The clients of one core.
 pub trait SimulatedFront: Clients {
-    /// The node serves from now on.
+    /// Called when the node starts serving.
     fn open(&mut self);
 
-    /// Takes requests that wait. Answers whether it took any.
+    /// Dispatches pending requests. Returns whether there were any.
     fn resume(&mut self, engine: &mut Engine) -> bool;
 
-    /// Takes the replies of the turn.
+    /// Collects the iteration's replies.
     fn flush(&mut self);
 }
 
-/// One core.
 struct SimulatedCore<W> {
     engine: Rc<RefCell<Engine>>,
     front: Rc<RefCell<W>>,
@@ -83,10 +82,10 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a node on the running process; `front` makes each core's clients.
+    /// Starts a node in the current simulated process. `front` creates each core's clients.
     ///
     /// # Errors
-    /// As the start of any node.
+    /// The same startup errors as for a real node.
     pub async fn start<W: SimulatedFront + 'static>(
         config: Config,
         layout: Layout,
@@ -145,13 +144,12 @@ impl Running {
         })
     }
 
-    /// Lets a core see that its clients have something to ask.
+    /// Wakes a core whose clients have new requests.
     pub fn wake(&self, core: usize) {
         self.parkers[core].notify();
     }
 
-    /// The digest of the whole dataset, with the log index that it belongs to: `None` while a
-    /// shard is not through with what was committed.
+    /// The applied log index and the digest of the whole dataset; `None` while a shard has entries to apply.
     pub fn digest(&self) -> Option<(u64, Digest)> {
         let mut sum = Digest::default();
         let index = self.group.applied_index()?;
@@ -175,12 +173,12 @@ impl Running {
         Some((index, sum))
     }
 
-    /// The id of its group.
+    /// The id of the node's group.
     pub fn group_id(&self) -> u16 {
         self.group.id()
     }
 
-    /// What each shard says, see [`Shard::converged_slots`].
+    /// Each shard's [`Shard::converged_slots`].
     pub fn settled_slots(&self) -> Vec<Option<SlotRange>> {
         let slots = |engine: &Rc<RefCell<Engine>>| {
             let engine = engine.borrow();
@@ -189,39 +187,39 @@ impl Running {
         self.engines.iter().filter_map(slots).collect()
     }
 
-    /// How the node stands in its group.
+    /// The node's Raft state.
     pub fn state(&self) -> State {
         self.group.state()
     }
 
-    /// Makes a checkpoint and forgets the log that it covers.
+    /// Writes a checkpoint and purges the log that it covers.
     ///
     /// # Errors
-    /// Why not.
+    /// If the checkpoint fails or is aborted.
     pub async fn checkpoint(&self) -> std::io::Result<u64> {
         let group = self.group.clone();
         Ok(group.checkpoint().await?.position.index)
     }
 
-    /// Hands the lead to another voter.
+    /// Transfers leadership to another voter.
     ///
     /// # Errors
-    /// Why not.
+    /// If the transfer is rejected or fails.
     pub async fn transfer(&self) -> Result<(), ChangeError> {
         let group = self.group.clone();
         group.transfer(None).await.map(drop)
     }
 
-    /// Leaves the lead to another voter, as a node does before it stops.
+    /// Gives up leadership, as a node does before it stops.
     pub async fn leave(&self) {
         let group = self.group.clone();
         group.prepare_shutdown().await;
     }
 
-    /// Changes the members; `change` is the words behind `RAFT`.
+    /// Changes the membership. `change` holds the arguments of `RAFT`.
     ///
     /// # Errors
-    /// Why not.
+    /// The error reply of the command.
     pub async fn change(&self, change: &str) -> Result<(), String> {
         let cluster = self.cluster.clone().ok_or("no cluster")?;
         let changed = cluster.change(change).await;
@@ -236,7 +234,7 @@ impl Running {
         }
     }
 
-    /// Why a core of the node cannot go on.
+    /// The fatal error of one of the node's cores, if any.
     pub fn fault(&self) -> Option<String> {
         self.fault.borrow().clone()
     }
@@ -284,10 +282,10 @@ pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
     found
 }
 
-/// Has a node that does not run begin a new cluster from what it has. Answers with what it says of that.
+/// Forces a new cluster from a stopped node's data. Returns the report for the operator.
 ///
 /// # Errors
-/// Why not.
+/// If the recovery is rejected or fails.
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
     let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
@@ -327,7 +325,7 @@ fn spawn_ticks(parker: Parker) {
 }
 
 impl<W: SimulatedFront> SimulatedCore<W> {
-    /// The turns of a core's main task, until its process ends or the engine has a fault.
+    /// Runs the event loop until the process ends or the engine has a fault.
     async fn run(self) {
         let mut next_tick_ms = 0;
         loop {
@@ -350,7 +348,7 @@ impl<W: SimulatedFront> SimulatedCore<W> {
                 self.parker.disarm();
                 rt::yield_now().await;
             } else {
-                // Ticks wake it as well.
+                // Ticks also wake the core.
                 let sleep_max = self.engine.borrow().sleep_duration(Duration::from_secs(1));
                 let timeout = std::pin::pin!(rt::sleep(sleep_max));
                 select(std::pin::pin!(self.parker.park()), timeout).await;

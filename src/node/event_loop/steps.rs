@@ -12,28 +12,28 @@ use crate::node::raft_status::RaftRole;
 use crate::rt::Parker;
 use crate::shard::Shard;
 
-/// Parts of the keyspace that are looked at for holes ten times a second, whatever else happens: 1 ms.
+/// Parts of the keyspace that each tick defragments, even on an idle core: about 1 ms of work.
 const DEFRAG_PARTS_PER_TICK: usize = 8;
 
 impl Engine {
-    /// Looks at the clock. Once a turn.
+    /// Reads the clock and resets the iteration's time budget.
     pub fn start_iteration(&mut self) {
         self.now_ms = clock::now_ms();
         self.metrics.iteration.reset();
         self.admission.end_pause_when_due();
     }
 
-    /// Whether the node began to serve since the last call.
+    /// Whether the node started serving since the last call.
     pub fn take_started_serving(&mut self) -> bool {
         std::mem::take(&mut self.startup.needs_notify)
     }
 
-    /// Whether requests are held back that a pause's end lets go.
+    /// Whether a `CLIENT PAUSE` is in effect.
     pub fn is_paused(&self) -> bool {
         self.admission.pause().is_some()
     }
 
-    /// The node has its state: every core may serve.
+    /// Starts serving on all cores, once the node's state is recovered.
     pub(super) fn start_serving(&mut self) {
         self.startup.start_serving();
         for core in (0..self.layout.cores).filter(|core| *core != self.core) {
@@ -41,7 +41,7 @@ impl Engine {
         }
     }
 
-    /// About ten times a second.
+    /// Periodic work, about ten times a second.
     pub fn tick(&mut self) {
         crate::rt::allocator::maintain();
         if let Some(raft) = &self.raft {
@@ -97,28 +97,26 @@ impl Engine {
             .scan_slot(self.shard.as_ref(), now_ms, &mut self.outbox)
     }
 
-    /// Whether this turn's replies have to wait, because they may reveal a change of users that is not on disk yet.
+    /// Whether this iteration's replies have to wait, because they may reveal a change of users that is not on disk yet.
     #[inline]
     pub fn holds_replies(&mut self) -> bool {
         self.user_source.holds_replies()
     }
 
-    /// What was written to connections was handed to their sockets.
+    /// Called after the replies were submitted to their sockets.
     pub fn on_flushed(&mut self) {
         if let Some(applied) = self.metrics.iteration.take_applied() {
             self.metrics.stages.record_since(Stage::Reply, applied);
         }
     }
 
-    /// A write of the log has ended on this core.
     pub fn on_log_write_done(&mut self) {
         if let Some(raft) = &self.raft {
             raft.sequencer.on_log_write_done();
         }
     }
 
-    /// Sends what the turn gathered: to other cores, and to the log. Answers whether an entry was
-    /// proposed on this core.
+    /// Sends the iteration's output to the other cores and to the log. Returns whether this core proposed an entry.
     pub fn end_iteration(&mut self) -> bool {
         self.publish_memory();
         self.submit_batch();
@@ -138,25 +136,25 @@ impl Engine {
         proposed
     }
 
-    /// Whether all that comes to this core lately waits for the log, which is here, and no other node
-    /// for this one: while the log is written it has nothing to do.
+    /// Whether this core may block on log writes: it holds the log of a standalone node, and all of its recent work had
+    /// to wait for the log anyway.
     pub fn may_sync_inline(&self) -> bool {
         let recent = self.now_ms.abs_diff(self.last_unblocked_ms) < INLINE_SYNC_COOLDOWN_MS;
         self.raft.is_some() && self.status.raft.role == RaftRole::Standalone && !recent
     }
 
-    /// Whether the Raft tasks of this executor have an entry on its way.
+    /// Whether the Raft tasks of this executor have an entry in flight.
     pub fn is_proposing(&self) -> bool {
         let raft = self.raft.as_ref();
         raft.is_some_and(|raft| raft.sequencer.is_proposing())
     }
 
-    /// Readies the node for its end, on the Raft core. Answers whether it is ready.
+    /// On the Raft core, prepares for shutdown by giving up leadership. Returns whether that is finished.
     pub fn leave(&self, parker: &Parker) -> bool {
         self.raft.as_ref().is_none_or(|raft| raft.leave(parker))
     }
 
-    /// Whether there is work that no wake would announce.
+    /// Whether work is pending that no wakeup will signal.
     pub fn has_work(&self) -> bool {
         self.outbox.mail.mesh.has_messages()
             || !self.outbox.mail.to_self.is_empty()
@@ -170,7 +168,7 @@ impl Engine {
             || self.shard.as_ref().is_some_and(Shard::is_interrupted)
     }
 
-    /// How long the core may sleep, `limit` at most.
+    /// How long the core may sleep, up to `limit`.
     pub fn sleep_duration(&self, limit: Duration) -> Duration {
         let raft = self.raft.as_ref();
         let commit_delay = raft.and_then(|raft| raft.sequencer.commit_delay());

@@ -1,10 +1,10 @@
-//! What a node says of itself when it asks for a group's report. Releases before cluster version 3 neither send nor read it.
+//! The sender's identity in a request for group reports. Releases before cluster version 3 neither send nor read it.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 2, 4 | its group, and that group's epoch |
-//! | 2 | the silent group that it takes the receiver for a member of, or 2^16-1 |
-//! | .. | its address |
+//! | 2, 4 | the sender's group, and that group's epoch |
+//! | 2 | the unresponsive group in which the sender's map lists the receiver, or 2^16-1 |
+//! | .. | the sender's address |
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -26,7 +26,7 @@ impl GossipCaller {
         out.put_slice(self.address.to_string().as_bytes());
     }
 
-    /// The caller in a whole request for reports.
+    /// Decodes the caller from a complete request for reports.
     pub fn from_request(request: &[u8]) -> Option<GossipCaller> {
         let mut rest = request.strip_prefix(&[super::GROUPS])?.get(9..)?;
         Some(GossipCaller {

@@ -1,4 +1,4 @@
-//! Makes the calls that carry this node's clients' commands to other groups.
+//! Sends the RPCs that forward local clients' commands to other groups.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::serve::{RAN, REFUSED};
 use super::{ACKS, Groups, RUN};
 
 impl Groups {
-    /// Takes commands for other groups. [`Groups::send`] sends them.
+    /// Queues commands for other groups. [`Groups::send`] sends them.
     pub fn forward(&self, commands: Vec<Forward>) {
         let (mut forwarder, map) = (self.forwarder.borrow_mut(), self.cluster.map.borrow());
         let now_ms = clock::monotonic_ms();
@@ -40,7 +40,7 @@ impl Groups {
         self.forwarder.borrow_mut().take_replies()
     }
 
-    /// Makes the calls that are possible. Once a turn.
+    /// Starts every call that is ready. Called once per iteration.
     #[inline]
     pub fn send(self: &Rc<Self>) {
         self.relay_to_new_groups();
@@ -149,7 +149,7 @@ impl Groups {
         };
         let counts = join_all(written.iter().map(query)).await;
         if counts.contains(&None) {
-            // The caller asks again at once.
+            // Wait here, because the caller retries at once.
             rt::sleep(timeout).await;
         }
         counts
@@ -160,7 +160,7 @@ impl Groups {
     }
 }
 
-/// The outcome in an answer, the reports that came with it, and the revision of the shared catalog.
+/// Decodes a response into its outcome, the attached group reports, and the shared catalog's revision.
 fn decode_response(mut response: Bytes) -> Option<(Outcome, Bytes, u64)> {
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));

@@ -1,7 +1,7 @@
 //! The end of a split: the new group asks for its slots, and the old group gives them or aborts (`catalog/handover.rs`).
 //!
 //! The new group asks once its fork entry is committed. The old group's leader aborts if that takes too long, or on
-//! `RAFT SPLIT ABORT`. Whichever of the two is first in the old group's log counts.
+//! `RAFT SPLIT ABORT`. Whichever of the two is first in the old group's log wins.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -57,7 +57,8 @@ impl Groups {
         awaited.filter(|(one, _)| one.group == self.group().id())
     }
 
-    /// In the new group: asks the old one, and acts on its answer. A node without a leader only finds out about an abort.
+    /// In the new group: requests the slots from the old group, and acts on its decision. A node without a leader only
+    /// checks for an abort.
     pub(super) async fn request_slots(
         self: &Rc<Self>,
         handover: Handover,
@@ -126,14 +127,14 @@ impl Groups {
     /// Whether this node leads a group that has never taken its slots. While it replays its log, a group that has served
     /// for long looks as if it waited for them.
     async fn has_never_owned(&self) -> bool {
-        // The entry that takes them follows the fork entry closely, and the shards have applied that.
+        // The entry that takes the slots follows the fork entry closely, and the shards have applied that.
         let owns = || self.awaited_split().is_none();
         self.leads()
             && self.group().apply_committed().await.is_ok()
             && !self.wait_until(SPLIT_WAIT_MS, owns).await
     }
 
-    /// In the old group: answers that question.
+    /// In the old group: handles the new group's request for its slots.
     pub(super) async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut read = || {
             let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
@@ -175,7 +176,7 @@ impl Groups {
         }
     }
 
-    /// On the old group's leader: whether it has waited too long for the new group. About ten times a second.
+    /// On the old group's leader: whether it has waited too long for the new group. Called about ten times a second.
     pub(super) fn is_overdue(&self, handover: Handover) -> bool {
         let (now_ms, waiting) = (
             clock::monotonic_ms(),
@@ -231,7 +232,7 @@ impl Groups {
     /// Waits for the decision on a split that this node has proposed.
     ///
     /// # Errors
-    /// It was aborted, or is still undecided.
+    /// If the split was aborted, or is still undecided.
     pub(super) async fn await_decision(&self, handover: Handover) -> Result<(), ChangeError> {
         let decision = || self.catalog.borrow().decision(handover);
         self.wait_until(SPLIT_DECISION_MS + SPLIT_WAIT_MS, || decision().is_some())

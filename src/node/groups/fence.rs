@@ -32,7 +32,7 @@ pub fn check(meta: &Meta) -> Result<(), Fatal> {
 /// Lets the node start again, after a forced recovery from it.
 ///
 /// # Errors
-/// As the disk.
+/// If the meta store cannot be written.
 pub async fn lift(meta: &Meta) -> io::Result<()> {
     match check(meta) {
         Ok(()) => Ok(()),
@@ -41,7 +41,7 @@ pub async fn lift(meta: &Meta) -> io::Result<()> {
 }
 
 impl Groups {
-    /// Why this node has to stop, if it has.
+    /// The reason why this node must stop, if it is fenced.
     #[inline]
     pub fn fenced(&self) -> Option<&str> {
         self.fenced.get().map(String::as_str)
@@ -63,8 +63,8 @@ impl Groups {
         });
     }
 
-    /// Fences this node if the map has its group in a later epoch. The term tells its own: while it catches up, its log
-    /// may still end in an earlier one.
+    /// Fences this node if the map has its group in a later epoch. The local epoch comes from the term, because the log
+    /// of a node that is catching up may still end in an earlier one.
     pub(super) fn fence_if_superseded(self: &Rc<Self>) {
         let (term, map) = (self.group().status().term, self.cluster.map.borrow());
         let (id, local_epoch) = (group_of(term), epoch_of(term));
@@ -74,7 +74,7 @@ impl Groups {
         else {
             return;
         };
-        // A learner that has yet to meet the split which names it belongs to another group.
+        // A learner that has not yet received the split that names it belongs to another group.
         if map
             .members()
             .any(|(_, one)| one.id == self.cluster.local.id)
@@ -87,7 +87,7 @@ impl Groups {
         ));
     }
 
-    /// A group of another cluster takes this node's address for that of a member of its group `claimed`.
+    /// Handles another cluster's claim that this node's address belongs to its group `claimed`.
     pub(super) fn handle_claim(self: &Rc<Self>, caller: &GossipCaller, claimed: u16) {
         let (cluster, claimant) = (&self.cluster, caller.address.client());
         let conflict = format!(
@@ -103,7 +103,7 @@ impl Groups {
                 tracing::warn!("{conflict}, so it does not bootstrap another. {advice}");
             }
         } else if cluster.cluster_id.known() == 0 {
-            // It has yet to learn its cluster's id, which may be the caller's.
+            // This node has yet to learn its cluster's id, which may be the caller's.
         } else if cluster.is_new
             && cluster.bootstrap_guard.is_recent()
             && self.group().has_initial_members()

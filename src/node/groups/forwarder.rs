@@ -1,6 +1,6 @@
 //! The order of the commands that this node forwards to other groups. It does no I/O; `calls.rs` does.
 //!
-//! Each group has a queue. A call takes what waits in it, except the commands of connections that have another call in
+//! Each group has a queue. A call takes all queued commands, except the commands of connections that have another call in
 //! flight for the same slots. So a connection's commands on a slot stay in order when a call is refused, or when a
 //! split moves the slot, and a slow call holds up no other connection.
 
@@ -66,7 +66,7 @@ struct Queue {
     items: VecDeque<QueuedCommand>,
     /// The pause before the next attempt; 0 while the group answers.
     backoff_ms: u64,
-    /// A task is looking for its leader, and nothing is sent meanwhile.
+    /// A task is looking up the group's leader; nothing is sent meanwhile.
     is_finding_leader: bool,
     /// The last call has failed.
     must_find_leader: bool,
@@ -100,7 +100,7 @@ impl QueuedCommand {
         (self.forward.caller.origin(), self.forward.caller.client)
     }
 
-    /// Items of one call agree in this.
+    /// All commands in one call must have the same kind.
     fn kind(&self) -> (bool, bool) {
         let is_shared = self.forward.placement == Placement::Shared;
         (is_shared, self.forward.level == Durability::All)
@@ -143,7 +143,7 @@ impl Forwarder {
         self.needs_poll = true;
     }
 
-    /// The map may have changed.
+    /// Schedules a poll after the map may have changed.
     pub fn wake(&mut self) {
         self.needs_poll |= self.queues.values().any(|queue| !queue.items.is_empty());
     }
@@ -156,7 +156,8 @@ impl Forwarder {
         std::mem::take(&mut self.replies)
     }
 
-    /// The calls that can be made now, and the groups whose leaders are to be sought first: see [`Forwarder::on_lookup_done`].
+    /// Returns the calls that can be made now, and the groups whose leaders must be looked up first, each with its
+    /// backoff. See [`Forwarder::on_lookup_done`].
     pub fn take_calls(
         &mut self,
         map: &GroupMap,
@@ -175,7 +176,7 @@ impl Forwarder {
             }
             let Some(leader) = leader_of(*id).filter(|_| !queue.must_find_leader) else {
                 (queue.is_finding_leader, queue.must_find_leader) = (true, false);
-                // Not only on ticks: each of them may fall between two attempts.
+                // Expire here too, because every tick may fall between two attempts.
                 queue.expire(map.route(*id), now_ms, &mut self.replies);
                 let longer_ms = queue.backoff_ms * 3 / 2;
                 queue.backoff_ms = longer_ms.clamp(FORWARD_BACKOFF_MS_MIN, FORWARD_BACKOFF_MS_MAX);
@@ -275,7 +276,7 @@ impl Forwarder {
         })
     }
 
-    /// A call has ended. One that was given up is ignored.
+    /// Handles the outcome of a call, unless the call has already timed out.
     pub fn on_call_done(&mut self, id: u64, outcome: Outcome, map: &GroupMap) {
         let Some(at) = self.in_flight.iter().position(|one| one.id == id) else {
             return;
@@ -328,7 +329,7 @@ impl Forwarder {
         self.wake();
     }
 
-    /// Gives up the calls and commands that have waited too long. About ten times a second.
+    /// Times out calls and queued commands. Called about ten times a second.
     pub fn expire(&mut self, map: &GroupMap, leader_of: impl Fn(u16) -> Option<u64>, now_ms: u64) {
         let mut lost = Vec::new();
         for call in &mut self.in_flight {
@@ -348,7 +349,7 @@ impl Forwarder {
         }
     }
 
-    /// Moves waiting commands to other queues after a group has come or gone.
+    /// Moves waiting commands to other queues after a group was added or removed.
     #[inline]
     fn regroup(&mut self, map: &GroupMap) {
         if self.map_changes != map.changes() {
@@ -356,7 +357,7 @@ impl Forwarder {
         }
     }
 
-    /// Puts `items` among those that wait, each in its group's queue and in the order of arrival.
+    /// Merges `items` back into their groups' queues, in arrival order.
     fn requeue(&mut self, mut items: Vec<QueuedCommand>, map: &GroupMap) {
         let is_regrouped = std::mem::replace(&mut self.map_changes, map.changes()) != map.changes();
         let touched: HashSet<u16> = items

@@ -4,9 +4,9 @@
 //! for the whole map. A node without a leader asks the other groups itself. The members are kept on disk, so that the
 //! groups find each other after a restart.
 //!
-//! A group without a leader is probed on every tick, at all its members. That also tells a node at one of their addresses
-//! which has forgotten the cluster (`cluster/bootstrap_guard.rs`, `survey.rs`). A node that is asked by a group which it does not
-//! know, or in a new epoch, asks back.
+//! All members of a group without a leader are probed on every tick. The probe also informs a node at one of their
+//! addresses that has lost its state (`cluster/bootstrap_guard.rs`, `survey.rs`). A node that is queried by an unknown
+//! group, or by one in a new epoch, queries the caller in return.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,14 +41,14 @@ pub(super) struct Gossip {
     round: TaskLock,
     /// The node has started in a partitioned cluster, and has yet to ask whether its group was replaced meanwhile.
     is_first_round_due: Cell<bool>,
-    /// The groups that had no leader when they were last asked.
+    /// The groups that had no leader when they were last polled.
     leaderless: RefCell<BTreeSet<u16>>,
     probing: TaskLock,
-    /// By group: counts the members that were tried.
+    /// Each group's round-robin position among its members.
     cursors: RefCell<BTreeMap<u16, usize>>,
     /// A witness cannot read the catalog, and has yet to hear from a leader whether there are other groups.
     awaits_first_report: Cell<bool>,
-    /// The map's seeds as they are on disk, and its changes that pub/sub knows.
+    /// The map's seeds as they are on disk. `relayed` is the map's change count when pub/sub was last updated.
     stored: RefCell<Vec<u8>>,
     relayed: Cell<u64>,
     storing: TaskLock,
@@ -103,7 +103,7 @@ impl Gossip {
 }
 
 impl Groups {
-    /// This node's group among the others.
+    /// Builds this node's view of all groups.
     pub fn topology(&self) -> Topology {
         let (map, catalog) = (self.cluster.map.borrow(), self.catalog());
         let mut local = self.local_group();
@@ -136,12 +136,12 @@ impl Groups {
         }
     }
 
-    /// Brings the map up to the decisions of splits.
+    /// Applies split decisions to the map.
     pub(super) fn apply_split_decisions(&self) {
         let (mut map, catalog) = (self.cluster.map.borrow_mut(), self.catalog());
         let changes = map.changes();
         match self.cluster.local.is_witness {
-            // It cannot read the decision. Its leader tells it of a group that has got its slots.
+            // A witness cannot read the decision. Its leader reports any group that got its slots.
             true => map.apply_decisions(|_| {
                 self.group()
                     .split_in_progress()
@@ -180,7 +180,7 @@ impl Groups {
             .map(|leader| (leader.id, leader.address.clone()))
     }
 
-    /// This node's group as it sees it now.
+    /// The current view of this node's group.
     fn local_group(&self) -> GroupView {
         let (state, catalog) = (self.group().state(), self.catalog());
         let leads = state.leader == Some(state.node_id);
@@ -216,7 +216,8 @@ impl Groups {
         }
     }
 
-    /// The same for other nodes. `None` unless the shards have applied the entry that gave the group its slots.
+    /// The local group's report for other nodes. `None` until the shards have applied the entry that gave the group its
+    /// slots.
     fn local_report(&self) -> Option<GroupView> {
         self.has_local_report().then(|| self.local_group())
     }
@@ -226,7 +227,7 @@ impl Groups {
         (1..crate::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
-    /// Answers a question for reports. A caller that may be superseded, or may have missed a split, gets the whole map.
+    /// Serves a request for reports. A caller that may be superseded, or may have missed a split, gets the whole map.
     pub(super) fn serve_reports(
         self: Rc<Self>,
         full_map: bool,
@@ -241,7 +242,7 @@ impl Groups {
         let response = ok_response(&self.reports(full_map || may_be_outdated));
         if known < Some(caller.epoch) {
             rt::spawn(async move {
-                // Without a caller, or two nodes that lack each other would ask on and on.
+                // Omit the caller, or two nodes that do not know each other would query each other endlessly.
                 let mut request = self.request(GROUPS);
                 request.put_u8(true.into());
                 self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
@@ -251,7 +252,7 @@ impl Groups {
         response
     }
 
-    /// The encoded report of this node's group, or the `full_map` map.
+    /// Encodes the report of this node's group and, with `full_map`, those of all others.
     pub(super) fn reports(&self, full_map: bool) -> Vec<u8> {
         let mut reports: Vec<GroupView> = self.local_report().into_iter().collect();
         if full_map {
@@ -266,7 +267,7 @@ impl Groups {
         group_map::encode(&reports)
     }
 
-    /// Takes encoded reports of another node.
+    /// Merges another node's encoded reports into the map.
     pub(super) fn merge_reports(self: &Rc<Self>, reports: &[u8]) {
         self.cluster.map.borrow_mut().merge_encoded(reports);
         self.fence_if_superseded();
@@ -274,7 +275,7 @@ impl Groups {
         self.rpc().sequencer.parker.notify();
     }
 
-    /// Has pub/sub reach a new group at once. Cheap unless there is one.
+    /// Extends pub/sub to a new group at once. Cheap unless there is one.
     pub(super) fn relay_to_new_groups(&self) {
         if self.gossip.relayed.get() != self.cluster.map.borrow().changes() {
             self.update_relay();
@@ -350,7 +351,7 @@ impl Groups {
             self.receive_reports(call).await;
             return;
         }
-        // A node that began with another's checkpoint has met no split, and may know no group but its own.
+        // A node that started from another node's checkpoint has seen no split entry, and may know only its own group.
         if self.cluster.map.borrow().has_gap() {
             self.poll(local, false).await;
         }
@@ -372,7 +373,7 @@ impl Groups {
             .replace(leaderless.map(|(id, _)| id).collect());
     }
 
-    /// Asks all members of the silent groups, and claims their addresses.
+    /// Probes all members of the leaderless groups, and claims their addresses.
     async fn probe_leaderless(self: &Rc<Self>) {
         let probe = async |(id, to): (u16, NodeAddress)| {
             let call = self
@@ -395,8 +396,8 @@ impl Groups {
         members.map(|(id, one)| (id, one.address.clone())).collect()
     }
 
-    /// Asks the leader of a group, if that is preferred and known, or else its next member. Returns whether the
-    /// group has a leader by the answer.
+    /// Polls a group's leader, if that is preferred and known, or else its next member. Returns whether the group's
+    /// leader is known afterwards.
     pub(super) async fn poll(self: &Rc<Self>, id: u16, prefers_leader: bool) -> bool {
         let leader = self.leader_of(id).filter(|_| prefers_leader);
         let Some(to) = leader
@@ -413,7 +414,7 @@ impl Groups {
         self.receive_reports(call).await && self.leader_of(id).is_some()
     }
 
-    /// The members of a group in turn. If none leads, it may have moved: discovered nodes take their turns too.
+    /// Picks a group's members round-robin. A group without a leader may have moved, so discovered nodes are tried too.
     pub(super) fn next_member(&self, id: u16) -> Option<NodeAddress> {
         let map = self.cluster.map.borrow();
         let leader = map.leader(id).map(|leader| leader.id);
@@ -436,7 +437,7 @@ impl Groups {
 
     fn reports_request(&self, full_map: bool, claimed: Option<u16>) -> Bytes {
         let mut request = self.request(GROUPS);
-        // A node that has not replayed its log names no epoch, and has to hear of a later one too.
+        // A node that has not replayed its log sends no epoch, but must still learn of a later one.
         let has_identity = self.has_local_report();
         request.put_u8((full_map || !has_identity || self.gossip.is_first_round_due()).into());
         if has_identity {

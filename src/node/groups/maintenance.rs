@@ -18,20 +18,20 @@ use crate::rt;
 
 use super::{Groups, TaskLock};
 
-/// What is to be done next.
+/// The next maintenance step.
 #[derive(Clone, Copy)]
 enum Step {
     RequestSlots(Handover, u16),
     Abort(Handover),
     Remove(Destination),
-    /// With the end of this group's slots.
+    /// Drop unowned keys. Holds the end of this group's slots.
     Drop(u16),
     FormNextGroup,
     Cede(Handover),
 }
 
 impl Groups {
-    /// About ten times a second, and after a change of the catalog.
+    /// Starts the next step, if one is due. Called about ten times a second, and after a catalog change.
     pub(super) fn maintain(self: &Rc<Self>) {
         let catalog = self.catalog();
         if let Some((handover, parent)) = self.awaited_split() {
@@ -56,7 +56,7 @@ impl Groups {
         }
     }
 
-    /// A group that has slots which this one's log still gives to it.
+    /// Another group that owns slots which the local log still assigns to this group.
     fn other_owner(&self, catalog: &Catalog) -> Option<Handover> {
         let (map, slots) = (self.cluster.map.borrow(), catalog.slots());
         let next = map.decided().find(|one| one.group > slots.start)?;
@@ -83,7 +83,7 @@ impl Groups {
         }
     }
 
-    /// Starts a step, unless another has the `lock`.
+    /// Spawns a step, unless another task holds `lock`.
     fn spawn_step(self: &Rc<Self>, step: Step, lock: &TaskLock) {
         let Some(guard) = lock.try_lock() else {
             return;
@@ -121,7 +121,8 @@ impl Groups {
     }
 
     async fn cede(&self, owner: Handover) -> Result<(), ChangeError> {
-        // This node may only have yet to replay the split: then it is given already, or there is nothing to cede.
+        // This node may just not have replayed the split yet. Then the slots are already given, or there is nothing to
+        // cede.
         if self.step(GIVE, owner, &[]).await? || !self.step(CEDE, owner, &[]).await? {
             return Ok(());
         }
@@ -137,7 +138,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Step 4.
+    /// Splits off the next group of a bootstrap.
     async fn form_next_group(self: &Rc<Self>) -> Result<(), ChangeError> {
         let (catalog, state) = (self.catalog(), self.group().state());
         let planned = catalog.planned_groups();

@@ -1,6 +1,6 @@
 //! Keeps the shared catalog of every group equal to the first group's (`catalog/shared.rs`).
 //!
-//! After a change, the first group's leader has the other leaders fetch it, and only then replies. A group that misses
+//! After a change, the first group's leader asks the other leaders to fetch it, and only then replies. A group that misses
 //! this sees the higher revision in the first group's next report.
 
 use std::rc::Rc;
@@ -78,7 +78,8 @@ impl Groups {
         rpc::ok()
     }
 
-    /// On the first group's leader: outranks a higher revision, which is from before a forced recovery.
+    /// On the first group's leader: raises its revision above any higher one that other groups kept from before a
+    /// forced recovery.
     fn raise_revision(self: &Rc<Self>) {
         let (highest, catalog) = (self.cluster.map.borrow().highest_revision(), self.catalog());
         let is_due = highest > catalog.revision() && catalog.version() >= version::THIRD;
@@ -87,7 +88,7 @@ impl Groups {
         };
         let groups = self.clone();
         rt::spawn(async move {
-            // This node's catalog may only be outdated.
+            // Read the revision through the log first: the local catalog may merely be stale.
             let local = groups.run(group_split::REVISION, &[]).await;
             if matches!(local, Ok(Reply::Int(local)) if (local as u64) < highest) {
                 groups
@@ -116,7 +117,7 @@ impl Groups {
         }
     }
 
-    /// `None` unless this group's catalog has advanced.
+    /// Fetches and applies the first group's changes. Returns `None` unless this group's catalog has advanced.
     async fn mirror(self: &Rc<Self>) -> Option<()> {
         let catalog = Some(self.catalog()).filter(|catalog| catalog.slots().start != 0)?;
         if self.leader_of(0).is_none() {
@@ -129,14 +130,14 @@ impl Groups {
             .await?
             .ok()?;
         let difference = rpc::parse_ok(&response)?;
-        // What this build cannot apply must not reach the log.
+        // A change that this build cannot apply must not reach the log.
         let (change, base) = (Change::from_bytes(difference).ok()?, catalog.revision());
         let needed_version = change.version_of_settings();
         (*catalog)
             .clone()
             .apply_change(catalog.mirror_change(base, change)?)
             .ok()?;
-        // The first group's version has risen before this one's, which follows even if a member is down.
+        // The first group's cluster version was raised first. This group adopts it even if a member is down.
         if needed_version > catalog.version() {
             self.cluster.first_group_version.set(needed_version);
             let is_upgraded = || self.catalog.borrow().version() >= needed_version;

@@ -1,14 +1,14 @@
-//! Partitioning: this node's group among others. It lives on the Raft core.
+//! Partitioning: coordinates this node's Raft group with the other groups. Runs on the Raft core.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `split` | `RAFT SPLIT`: checks the conditions, and proposes the split entry |
-//! | `objections` | what speaks against a split, and what `FORCE` overrides |
+//! | `objections` | the preconditions of a split, and which of them `FORCE` overrides |
 //! | `decision` | ends the split: the old group gives the slots, or aborts |
 //! | `maintenance` | what a leader does afterwards: releases the learners, drops their keys, continues a bootstrap |
-//! | `unowned` | has the replicas drop the keys of other groups |
+//! | `unowned` | makes the replicas drop the keys of other groups |
 //! | `gossip`, `caller` | keep the map of the groups current |
-//! | `survey`, `fence` | ask the other groups before a forced recovery, and stop the nodes that it has left behind |
+//! | `survey`, `fence` | query the other groups before a forced recovery, and stop the nodes that it supersedes |
 //! | `forwarder`, `calls` | order and send the commands of this node's clients that other groups run |
 //! | `serve` | runs the commands of other groups' clients |
 //! | `mirror` | keeps the shared catalog equal to the first group's |
@@ -16,12 +16,12 @@
 //!
 //! Invariants
 //! - A group serves a slot only while its own log says so (`catalog/owned_slots.rs`, `shard/ownership.rs`).
-//! - A group begins by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
+//! - A group is created by a committed entry of the group that it splits from (`raft/lineage.rs`), never by a message.
 //! - A slot belongs to the nearest group at or below it whose split is final, in that group's highest epoch.
 //! - A forwarded command is sent again only if it has certainly not run, or is a read.
 //! - The commands of one connection on one slot run in their order.
 //!
-//! | first byte of a call | after the cluster id u64 | answer after 0 |
+//! | first byte of the request | payload after the cluster id u64 | response after 0 |
 //! |---|---|---|
 //! | 80 groups | 1 for the whole map, else 0; see `caller` | reports, see `group_map` |
 //! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::proxy` | see `serve` |
@@ -94,42 +94,42 @@ const SHARED_CATALOG: u8 = 88;
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
 
-/// How often a task checks a condition that nothing announces.
+/// Poll interval for conditions that have no notification.
 const POLL: Duration = Duration::from_millis(1);
 
-/// This node's part in partitioning.
+/// This node's partitioning state.
 pub struct Groups {
     cluster: Rc<Cluster>,
-    /// As the Raft core has it.
+    /// The Raft core's copy of the catalog.
     catalog: RefCell<Arc<Catalog>>,
     usage: RefCell<Usage>,
-    /// Servers of Redis that replicate from this node.
+    /// Number of Redis replicas of this node.
     replicas: Cell<usize>,
     forwarder: RefCell<Forwarder>,
     gossip: Gossip,
     splitting: TaskLock,
     maintenance: TaskLock,
-    /// For steps that must not wait for that of `maintenance`.
+    /// Guards the steps that must not wait for `maintenance`.
     inquiry: TaskLock,
     mirroring: TaskLock,
     /// The catalog has changed since [`Groups::maintain`] last ran.
     is_maintenance_due: Cell<bool>,
     /// The split and the term in which this leader waits for the new group, and since when.
     undecided_since: Cell<Option<((Handover, u64), u64)>>,
-    /// Of the catalog's shared part, once asked for.
+    /// Cached digest of the catalog's shared part.
     catalog_digest: Cell<Option<u64>>,
     is_fencing: Cell<bool>,
     fenced: OnceCell<String>,
 }
 
-/// Admits one task at a time.
+/// A non-blocking lock that admits one task at a time.
 #[derive(Default)]
 struct TaskLock(Rc<Cell<bool>>);
 
 struct TaskGuard(Rc<Cell<bool>>);
 
 impl TaskLock {
-    /// `None` if another task has it.
+    /// Returns `None` if another task holds the lock.
     fn try_lock(&self) -> Option<TaskGuard> {
         (!self.0.replace(true)).then(|| TaskGuard(self.0.clone()))
     }
@@ -166,7 +166,7 @@ impl Groups {
         groups
     }
 
-    /// Takes what this node's cores report to. Once, before they serve.
+    /// Attaches the usage counters that the cores update. Called once, before they serve.
     pub fn attach(&self, usage: Usage) {
         self.usage.replace(usage);
     }
@@ -190,7 +190,7 @@ impl Groups {
         });
     }
 
-    /// About ten times a second. `replicas` servers of Redis replicate from this node.
+    /// Called about ten times a second, with the number of this node's Redis replicas.
     pub fn tick(self: &Rc<Self>, replicas: usize) {
         self.replicas.set(replicas);
         self.apply_split_decisions();
@@ -201,7 +201,7 @@ impl Groups {
         }
     }
 
-    /// Whether `RAFT SPLIT` is at work here.
+    /// Whether this node is executing `RAFT SPLIT`.
     pub fn is_splitting(&self) -> bool {
         self.splitting.0.get()
     }
@@ -227,7 +227,7 @@ impl Groups {
         self.group().status().failed
     }
 
-    /// Waits until `is_done`, for `timeout_ms` at most. Returns whether it is.
+    /// Waits up to `timeout_ms` for `is_done`. Returns false on a timeout or if the node stops.
     async fn wait_until(&self, timeout_ms: u64, is_done: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
         while !is_done() {
@@ -239,7 +239,7 @@ impl Groups {
         true
     }
 
-    /// Awaits what the shards are to answer; `None` if the node stops first.
+    /// Awaits `response`, or returns `None` if the node stops first.
     async fn unless_stopped<T>(&self, response: impl Future<Output = T>) -> Option<T> {
         let mut response = pin!(response);
         while !self.has_stopped() {
@@ -253,7 +253,7 @@ impl Groups {
     /// Runs an internal command in this group.
     ///
     /// # Errors
-    /// It was refused, has failed, or its outcome is unknown.
+    /// If the command is rejected or fails, or its outcome is unknown.
     async fn run(&self, id: u16, arguments: &[&[u8]]) -> Result<Reply, ChangeError> {
         let (mut command, mut request) = (Vec::new(), Request::with_durability(Durability::High));
         mutation::write_slices(&mut command, id, mutation::MANY, 0, arguments);
@@ -275,7 +275,7 @@ impl Groups {
         }
     }
 
-    /// The start of a call of this kind.
+    /// Builds the header of a request of this kind.
     fn request(&self, kind: u8) -> BytesMut {
         request(kind, self.cluster.cluster_id.known())
     }
@@ -294,14 +294,13 @@ impl Groups {
     }
 }
 
-/// The start of a call of this kind to a node of that cluster.
+/// Builds the header of a request to a node of cluster `cluster_id`.
 fn request(kind: u8, cluster_id: u64) -> BytesMut {
     let mut request = BytesMut::from(&[kind][..]);
     request.put_u64_le(cluster_id);
     request
 }
 
-/// A successful answer with this result.
 fn ok_response(result: &[u8]) -> Bytes {
     [&rpc::ok()[..], result].concat().into()
 }

@@ -1,4 +1,4 @@
-//! What speaks against a split: nodes that cannot leave, and what `FORCE` overrides.
+//! Preconditions of a split: nodes that cannot leave, and the objections that `FORCE` overrides.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use super::usage::Use;
 use super::{Groups, OBJECTIONS};
 
 impl Groups {
-    /// The members that are to leave.
+    /// Resolves `ids` to the learners that will form the new group.
     pub(super) fn learners(&self, ids: &[u64]) -> Result<Vec<Member>, ChangeError> {
         let state = self.group().state();
         let named = state
@@ -52,7 +52,7 @@ impl Groups {
         Ok(learners)
     }
 
-    /// What would break on this node.
+    /// Describes what a split would break for this node's clients, if anything.
     pub(super) fn objection(&self) -> Option<String> {
         let usage = self.usage.borrow();
         let mut objections = Vec::new();
@@ -87,7 +87,7 @@ impl Groups {
     /// Collects the objections to the learners `ids` as a group, and those of every member.
     ///
     /// # Errors
-    /// One of these learners does not answer; or all objections, unless `force` overrides them.
+    /// If one of these learners does not respond, or there are objections and `force` is not set.
     pub(super) async fn check_members(
         self: &Rc<Self>,
         ids: &[u64],
@@ -115,7 +115,7 @@ impl Groups {
         }
     }
 
-    /// Asks a member. One that is to leave has to answer, which also shows that it knows the cluster's id.
+    /// Fetches a member's objection. A leaving member must respond, which also shows that it knows the cluster id.
     async fn objection_of(
         self: &Rc<Self>,
         member: &Member,

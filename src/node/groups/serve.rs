@@ -1,9 +1,9 @@
-//! Runs the commands that nodes of other groups forward. They enter the log as those that a follower proxies
+//! Runs the commands that nodes of other groups forward. They enter the log like those that a follower proxies
 //! (`order::proxied`); the origin has checked the user's permissions.
 //!
-//! | bytes of an answer | meaning |
+//! | bytes of a response | meaning |
 //! |---|---|
-//! | 1 | 0: they have run; 1: none has; 2: unknown. Or 3 and a text, and nothing else: none has |
+//! | 1 | 0: executed; 1: rejected; 2: unknown; 3: rejected, and only an error text follows |
 //! | 8 | after a change of the shared catalog, its revision |
 //! | 4, .. | the length of a map, and the map: it is sent if the origin's is evidently outdated |
 //! | .. | the replies, as in `order::proxy` |
@@ -88,7 +88,7 @@ impl Groups {
         }
     }
 
-    /// Answers `WAIT` or `WAITAOF` for a write that another node has forwarded.
+    /// Serves `WAIT` or `WAITAOF` for a write that another node has forwarded.
     pub(super) async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut read = || {
             body.try_get_u16_le()
@@ -133,7 +133,7 @@ fn write_when_full(command: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// The reply to a command that needs memory.
+/// The error reply for a command that needs memory; `None` if it may run.
 fn out_of_memory(command: &[u8]) -> Option<String> {
     let (head, mut spans, mut inner) = (mutation::head(command)?, Vec::new(), Vec::new());
     let (spec, args) =

@@ -28,7 +28,7 @@ use super::walk::Walk;
 /// Bytes of a key in the reply to [`WEIGH`].
 const WEIGHT_BYTES: usize = 10;
 
-/// The pause between two questions to a learner or to the new group.
+/// The delay between polls of a learner or of the new group.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(FORWARD_BACKOFF_MS_MAX / 5);
 
 pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
@@ -43,7 +43,7 @@ impl Groups {
     /// Makes the learners `ids` a group that serves this one's slots from `slot` on.
     ///
     /// # Errors
-    /// The condition that does not hold.
+    /// If a precondition does not hold, or the split fails.
     pub(super) async fn split_off(
         self: &Rc<Self>,
         ids: Vec<u64>,
@@ -95,8 +95,8 @@ impl Groups {
         Ok(())
     }
 
-    /// The epoch of the next new group. `None` if its split is to be final at once: the cluster version has no other, or
-    /// it is a bootstrap's, which has no data to protect and no nodes to spare.
+    /// The epoch of the next new group, or `None` if the split is final at once. That is the case below cluster version
+    /// 3, and in a bootstrap, which has no data to protect and no nodes to spare.
     fn next_epoch(&self) -> Result<Option<u32>, ChangeError> {
         let catalog = self.catalog();
         let last = catalog.split_epoch().max(self.group().epoch());

@@ -1,7 +1,7 @@
-//! Finds the groups of a cluster, for a node that does not run and is about to be recovered.
+//! Discovers the groups of a cluster, for a stopped node that is about to be recovered.
 //!
-//! It asks every node that it has heard of for its map, and then the nodes in those maps. It also listens: a group that
-//! has split off unbeknown to this node probes its address.
+//! The node queries every known peer for its map, and then the nodes in those maps. It also listens, because a group
+//! that split off without its knowledge probes its address.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,16 +26,16 @@ use super::{GROUPS, SHARED_CATALOG, request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What is known of a cluster.
+/// The groups and nodes discovered so far.
 pub struct Survey {
     pub map: GroupMap,
-    /// `None` until a node of a partitioned cluster has told it.
+    /// `None` until a node of a partitioned cluster has reported it.
     pub cluster_id: Option<u64>,
-    /// The nodes that have answered in the last round, of whichever cluster.
+    /// The nodes, of any cluster, that responded in the last round.
     responders: BTreeMap<NodeAddress, HelloResponse>,
 }
 
-/// Notes the nodes that ask for reports.
+/// Records the nodes that request reports.
 #[derive(Default)]
 struct Listener(RefCell<BTreeSet<NodeAddress>>);
 
@@ -49,7 +49,7 @@ impl PeerHandler for Listener {
 }
 
 impl Survey {
-    /// What a node's disk says.
+    /// Starts from the map and cluster id on the node's disk.
     pub fn new(map: GroupMap, cluster_id: Option<u64>) -> Survey {
         Survey {
             map,
@@ -58,7 +58,7 @@ impl Survey {
         }
     }
 
-    /// Asks `contacts` and the nodes that they know, until every group but `group` has answered or the time is up.
+    /// Queries `contacts` and the nodes that they know, until every group but `group` has responded or the timeout.
     pub async fn run(
         &mut self,
         transport: &Transport,
@@ -118,26 +118,26 @@ impl Survey {
         }
     }
 
-    /// Whether any node has answered at this address.
+    /// Whether any node has responded at this address.
     pub fn has_responded(&self, address: &str) -> bool {
         address
             .parse()
             .is_ok_and(|address| self.responders.contains_key(&address))
     }
 
-    /// Whether this member has answered itself.
+    /// Whether the node that responded at this member's address has its id.
     pub fn is_running(&self, member: &MemberView) -> bool {
         self.responders
             .get(&member.address)
             .is_some_and(|identity| identity.node_id == member.id)
     }
 
-    /// The leader of a group, if it has answered.
+    /// The leader of a group, if it has responded.
     pub fn leader(&self, id: u16) -> Option<&MemberView> {
         self.map.leader(id).filter(|leader| self.is_running(leader))
     }
 
-    /// The newest version that all nodes of the cluster which have answered speak.
+    /// The newest version that all responding nodes of the cluster support.
     pub fn common_version(&self) -> Option<u16> {
         let members = self
             .responders

@@ -69,7 +69,7 @@ impl Groups {
         self.check_term(term)
     }
 
-    /// Whether another member answers that it still has keys outside `slots`.
+    /// Whether another member reports that it still has keys outside `slots`.
     async fn is_member_dropping(&self, slots: SlotRange) -> bool {
         let state = self.group().state();
         let is_dropping = async |one: &MemberState| {

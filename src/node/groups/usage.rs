@@ -13,11 +13,11 @@ use crate::sync::Mutex;
 /// The ways in which a split affects a command.
 #[derive(Clone, Copy)]
 pub enum Use {
-    /// A partitioned cluster refuses it.
+    /// A partitioned cluster rejects the command.
     CrossSlot,
-    /// It covers only the group of the node that is asked, or is not forwarded to another.
+    /// The command covers only the queried node's group, or is not forwarded to another.
     PerGroup,
-    /// It reads the slot map, as cluster clients do. Only `-MOVED` makes them read it again.
+    /// The command reads the slot map, as cluster clients do. Only `-MOVED` makes them read it again.
     SlotMap,
 }
 
@@ -28,7 +28,7 @@ const USES: [(Use, &str); 3] = [
     (Use::SlotMap, "slotmap"),
 ];
 
-/// The sums of a node. Each core adds to them about ten times a second.
+/// A node's usage totals. Each core adds to them about ten times a second.
 #[derive(Clone, Default)]
 pub struct Usage(Arc<Mutex<Totals>>);
 
@@ -47,7 +47,7 @@ struct CoreState {
     bytes: u64,
     /// Uses of [`Use::PerGroup`] that last without further commands, such as blocked clients.
     ongoing: Vec<&'static str>,
-    /// Its `follower-mode` is `forward`.
+    /// The core's `follower-mode` is `forward`.
     forwards: bool,
 }
 
@@ -131,7 +131,7 @@ impl Usage {
         cores.fold((0, 0), |sum, core| (sum.0 + core.keys, sum.1 + core.bytes))
     }
 
-    /// Takes a core's ongoing uses, and whether it forwards. A use that has ended is recent from now on.
+    /// Records a core's ongoing uses, and whether it forwards. A use that has ended counts as recent.
     pub fn set_ongoing(&self, core: usize, ongoing: Vec<&'static str>, forwards: bool) {
         let mut totals = self.0.lock();
         let state = totals.core(core);
@@ -165,7 +165,7 @@ impl Usage {
         self.0.lock().counters = Default::default();
     }
 
-    /// The uses of a kind that speak against a split. A cluster client reads the slot map once and may live for
+    /// The uses of a kind that a split would break. A cluster client reads the slot map once and may live for
     /// months, so that never expires; it is harmless unless this node forwards.
     pub fn at_risk(&self, kind: Use) -> Vec<&'static str> {
         let totals = self.0.lock();
@@ -178,7 +178,7 @@ impl Usage {
             .collect()
     }
 
-    /// Its fields of `INFO cluster`.
+    /// The usage fields of `INFO cluster`.
     pub fn fields(&self) -> Fields {
         let (totals, mut fields) = (self.0.lock(), Fields::new());
         for (kind, prefix) in USES {

@@ -3,7 +3,7 @@
 use crate::keyspace::OrderSlice;
 use crate::limits::WALK_KEYS_MAX;
 
-/// The first slice is one of 2^this: small with any number of keys.
+/// Makes the first slice small with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 20;
 
 pub(super) struct Walk {
@@ -24,7 +24,7 @@ impl Walk {
         self.next
     }
 
-    /// That slice had so many keys.
+    /// Moves to the next slice, sized by the number of `keys` in the current one.
     pub fn advance(&mut self, keys: u64) {
         if keys > WALK_KEYS_MAX {
             self.prefix_bits += 1;

@@ -25,7 +25,7 @@ use super::sequencer::{Proposal, Sequencer, State};
 const APPEND_POLL: Duration = Duration::from_micros(100);
 
 impl Sequencer {
-    /// How long the next entry waits for more commands, at most.
+    /// The longest that the next entry still waits for more commands.
     pub fn commit_delay(&self) -> Option<Duration> {
         let until = self.state.borrow().collects_until?;
         Some(until.saturating_duration_since(Instant::now()))
@@ -33,11 +33,10 @@ impl Sequencer {
 }
 
 impl State {
-    /// Makes entries and hands them to the group, as far as they may be in flight. Answers whether it
-    /// took any.
+    /// Builds and proposes entries up to the limit in flight. Returns whether the group accepted any.
     pub fn propose(&mut self, group: &impl Proposer) -> bool {
         if self.polled_ms < self.send_after_ms {
-            // While leadership is handed over, say. Looked at again with the next tick at the latest.
+            // Backing off, for example during a leadership transfer. The next tick retries at the latest.
             return false;
         }
         if self.should_delay() {
@@ -120,7 +119,7 @@ impl State {
         self.collects_until.is_some()
     }
 
-    /// Makes an entry of batches that wait, up to the soft limit; `None` where none may be sent.
+    /// Builds an entry from the waiting batches, up to the soft limit. Returns `None` if nothing may be sent.
     pub fn build_entry(&mut self, tag: u64) -> Option<(Bytes, bool, Vec<Rc<ForwardResponder>>)> {
         let now_ms = clock::now_ms();
         let seed = self.rng.number();
@@ -183,14 +182,14 @@ impl State {
         Some((payload, sync, responders))
     }
 
-    /// Commands that wait for the next entry. Those of another node count as one: it makes a call at
-    /// a time.
+    /// The number of commands that wait for the next entry. A forward request counts as one, because a follower sends
+    /// only one at a time.
     pub fn commands_waiting(&self) -> usize {
         let responders = self.forwarded.iter().map(|forwarded| &forwarded.responder);
         self.queue.commands_waiting() + count_requests(responders)
     }
 
-    /// What waits here, as much of it as the next entry may take.
+    /// The local batches that fit into the next entry.
     fn local_run(&self) -> BatchRun {
         if self.is_held() {
             return BatchRun::default();
@@ -201,16 +200,15 @@ impl State {
             .next_run(RunTarget::Group, bytes_max, ENTRY_PARTS_MAX / share)
     }
 
-    /// Takes what other nodes sent, as much of it as the next entry may take beside `next_run`, or in
-    /// its stead. Refuses what was sent to the leader of another term, and what stands behind a
-    /// batch that failed.
+    /// Takes the forwarded batches that fit into the next entry, along with `next_run` or instead of it. Rejects batches
+    /// that were sent for another term, or that follow a failed batch of their request.
     fn take_forwarded(&mut self, run: &BatchRun) -> Vec<ForwardedBatch> {
         let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(run.bytes);
         let bytes_max = match self.forwarded_first {
             true => spare_bytes.max(ENTRY_BYTES_SOFT / 2),
             false => spare_bytes,
         };
-        // One larger batch goes alone.
+        // An oversized batch gets an entry to itself.
         let may_be_large = self.forwarded_first || run.batches == 0;
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.forwarded.pop_front() {
@@ -230,7 +228,7 @@ impl State {
     }
 }
 
-/// How many calls the batches with these answers belong to. Those of one stand together.
+/// Counts the distinct forward requests among `responders`. The batches of one request are adjacent.
 pub fn count_requests<'a>(responders: impl Iterator<Item = &'a Rc<ForwardResponder>>) -> usize {
     let mut last = None;
     responders

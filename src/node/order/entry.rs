@@ -1,4 +1,4 @@
-//! The bytes of an entry: the batches that a leader took into it.
+//! The payload format of a log entry: a header and a list of batches.
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -8,10 +8,10 @@
 //! | 2 | count of parts |
 //! | .. | each part: 8 bytes node, 8 bytes number, 4 bytes length, then commands as `command::mutation` writes them |
 //!
-//! All numbers are little-endian. Node and number name the batch: the node that took it from its
-//! clients answers them when it meets the batch in the log. Node 0 is none: its part has no commands,
-//! and its number stands for the slice of the keyspace whose digest is taken behind the entry. The highest
-//! node stands for the leader itself, whose part nobody answers: it removes keys to make room.
+//! All numbers are little-endian. Node and number identify a batch: the node that accepted it replies to its clients
+//! when it applies the batch. Two node ids are reserved. A part of node 0 has no commands, and its number encodes the
+//! keyspace slice to digest after the entry. A part of the highest id holds the leader's internal commands, such as
+//! evictions, and gets no replies.
 
 use std::ops::Range;
 
@@ -27,19 +27,19 @@ const PREFIX_BYTES: usize = 19;
 /// Bytes of a part before its commands.
 const PART_BYTES: usize = 20;
 
-/// Bytes before the commands of an entry with one part: what a batch leaves room for.
+/// Bytes before the commands of an entry with one part. A batch reserves them at the start of its buffer.
 pub const HEAD_BYTES: usize = PREFIX_BYTES + PART_BYTES;
 
-/// Stands where a node's id would, for the part that asks for a digest.
+/// The reserved node id of the part that requests a digest.
 pub const DIGEST_NODE: u64 = 0;
 
-/// Names the part that makes room, before all others.
+/// The id of a part with the leader's internal commands. Evictions precede all other parts.
 pub const LEADER: BatchId = BatchId {
     node: u64::MAX,
     number: 0,
 };
 
-/// What names a batch, in the log and between nodes.
+/// Identifies a batch, in the log and between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchId {
     pub node: u64,
@@ -47,7 +47,7 @@ pub struct BatchId {
     pub number: u64,
 }
 
-/// Makes an entry of one batch in the batch's own buffer, which begins with [`HEAD_BYTES`] of room.
+/// Builds a single-batch entry in place. `buffer` must start with [`HEAD_BYTES`] reserved bytes.
 pub fn seal_one(mut buffer: Vec<u8>, id: BatchId, now_ms: u64, seed: u64) -> Bytes {
     let length = buffer.len() - HEAD_BYTES;
     write_prefix(&mut buffer, now_ms, seed, 1);
@@ -62,7 +62,7 @@ pub struct EntryWriter {
 }
 
 impl EntryWriter {
-    /// Room for `bytes` of commands in `parts` parts.
+    /// Allocates for `bytes` of commands in `parts` parts.
     pub fn new(bytes: usize, parts: usize) -> Self {
         let mut payload = Vec::with_capacity(PREFIX_BYTES + parts * PART_BYTES + bytes);
         payload.resize(PREFIX_BYTES, 0);
@@ -104,7 +104,7 @@ pub fn time_and_seed(payload: &[u8]) -> (u64, u64) {
     )
 }
 
-/// The batches of an entry with the places of their commands; `None` where the bytes are no entry.
+/// Returns each batch's id and the byte range of its commands, or `None` if `payload` is malformed.
 pub fn parts(payload: &[u8]) -> Option<Vec<(BatchId, Range<usize>)>> {
     if *payload.first()? != VERSION && !legacy::raft::is_entry(payload) {
         return None;

@@ -21,17 +21,17 @@ use crate::slot::slot_of;
 use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;
 
-/// What is kept ready besides what the last entry needed, in bytes that go free.
+/// Bytes of candidates kept in reserve, beyond the demand predicted from the last entry.
 const RESERVE_BYTES: u64 = 64 * 1024;
 
-/// Of holes, so large a part of the limit does not count: 1 in 16.
+/// Fragmentation up to 1/16 of the limit is not counted as usage.
 const FRAGMENTATION_IGNORED_DIVISOR: u64 = 16;
 
-/// The largest part of the limit that holes may take: 1 in 4.
+/// Fragmentation counts for at most 1/4 of the limit.
 const FRAGMENTATION_CAP_DIVISOR: u64 = 4;
 
-/// One entry makes so large a part of the limit free at most, besides what it brings: 1 in 64. What goes with an
-/// entry is free a little after it was committed, and would be counted twice.
+/// One entry evicts at most 1/64 of the limit, plus the size of its writes. Memory is freed a little after the commit,
+/// so the same excess could otherwise be evicted twice.
 const STEP_DIVISOR: u64 = 64;
 
 /// The Raft core's view of memory usage.
@@ -40,33 +40,33 @@ pub struct Eviction {
     usage: MemoryUsage,
     /// Bytes at which memory is full; 0 is no limit.
     pub limit_bytes: u64,
-    /// A policy says which keys may go.
+    /// The `maxmemory-policy` allows eviction.
     pub evicts: bool,
-    /// What may go, the first one last.
+    /// Eviction candidates, the most urgent last.
     candidates: Vec<Victim>,
     candidate_bytes: u64,
     candidates_since_ms: u64,
-    /// What goes free with entries that are on their way, with their tags.
+    /// The tag of each entry in flight, and the bytes that its evictions will free.
     in_flight: Vec<(u64, u64)>,
-    /// What the last entry with writes brought.
+    /// The size of the last entry's writes.
     last_bytes: u64,
-    /// Shards that are looking for keys.
+    /// Shards that have yet to respond in the current search.
     pending_shards: usize,
-    /// None of those that have answered has a key that may go.
+    /// No shard that has responded so far has an evictable key.
     none_left: bool,
-    /// The same of all, when they last looked.
+    /// No shard had an evictable key in the last complete search.
     is_exhausted: bool,
-    /// None of those that have answered has found a key that was not known.
+    /// No shard that has responded so far found a new candidate.
     none_found: bool,
-    /// When that was so of all.
+    /// When the last search ended, if it found nothing.
     empty_search_ms: Option<u64>,
 }
 
 impl Eviction {
-    /// Bytes by which memory is over its limit once `incoming` have come.
+    /// Bytes to evict so that `incoming` more bytes fit within the limit.
     ///
-    /// Where only holes between what is in use make it so, what comes makes room for itself, and as much again:
-    /// it may not fit into them. Removals alone would make nothing but more holes.
+    /// If only fragmentation exceeds the limit, at most twice the incoming bytes are evicted, since they may not fit
+    /// into the gaps. Evicting without new writes would only add fragmentation.
     fn excess_bytes(&self, incoming: u64) -> u64 {
         let limit = self.limit_bytes;
         if limit == 0 {
@@ -84,19 +84,18 @@ impl Eviction {
         needed.saturating_sub(limit + in_flight).min(2 * incoming)
     }
 
-    /// Whether what needs room is to be refused.
+    /// Whether commands that need memory must be rejected.
     pub fn is_full(&self) -> bool {
         let is_over = self.limit_bytes > 0 && self.usage.bytes() > self.limit_bytes;
         is_over && (!self.evicts || self.is_exhausted)
     }
 
-    /// Whether an entry is due for the sake of room alone.
+    /// Whether an entry is needed just for evictions.
     pub fn is_due(&self) -> bool {
         !self.candidates.is_empty() && self.excess_bytes(0) > 0
     }
 
-    /// How many bytes the shards are to find keys for, if they are to look. `now_ms` is asked where there is a
-    /// limit.
+    /// The bytes of candidates to request from the shards, if a search is due. Calls `now_ms` only if there is a limit.
     pub fn bytes_wanted(&mut self, now_ms: impl FnOnce() -> u64) -> Option<u64> {
         if !self.evicts || self.limit_bytes == 0 || self.pending_shards > 0 {
             return None;
@@ -113,12 +112,12 @@ impl Eviction {
         (wanted > self.candidate_bytes).then(|| wanted - self.candidate_bytes)
     }
 
-    /// So many shards were asked.
+    /// Records that a search has started on `shards` shards.
     pub fn start_search(&mut self, shards: usize) {
         (self.pending_shards, self.none_left, self.none_found) = (shards, true, true);
     }
 
-    /// Takes what a shard has found.
+    /// Adds one shard's candidates.
     pub fn add(&mut self, victims: Victims, now_ms: u64) {
         self.pending_shards = self.pending_shards.saturating_sub(1);
         self.none_left &= victims.none_left;
@@ -136,8 +135,8 @@ impl Eviction {
         self.candidates.sort_by_key(|one| one.score);
     }
 
-    /// The removal of as many keys as an entry with `incoming` bytes of writes needs; empty where it needs
-    /// none, or none is known. Goes with the entry `tag`.
+    /// Encodes the evictions for entry `tag`, which carries `incoming` bytes of writes. The result is empty if none is
+    /// needed or there are no candidates.
     pub fn take_evictions(&mut self, incoming: usize, tag: u64) -> Vec<u8> {
         let mut commands = Vec::new();
         if self.limit_bytes == 0 {
@@ -163,12 +162,11 @@ impl Eviction {
         commands
     }
 
-    /// An entry was delivered, or will not be.
+    /// Called when an entry is delivered or has failed.
     pub fn on_entry_done(&mut self, tag: u64) {
         self.in_flight.retain(|(in_flight, _)| *in_flight != tag);
     }
 
-    /// Forgets what was found.
     pub fn clear_candidates(&mut self) {
         self.candidates.clear();
         self.candidate_bytes = 0;
@@ -176,27 +174,27 @@ impl Eviction {
 }
 
 impl Sequencer {
-    /// Sets what is compared with the limit.
+    /// Sets the usage measure that is compared with the limit.
     pub fn set_memory_usage(&self, usage: MemoryUsage) {
         self.state.borrow_mut().eviction.usage = usage;
     }
 
-    /// Memory is full at so many bytes; 0 is no limit.
+    /// Sets the memory limit; 0 means none.
     pub fn set_memory_limit(&self, bytes: u64) {
         self.state.borrow_mut().eviction.limit_bytes = bytes;
     }
 
-    /// Whether a policy says which keys may go.
+    /// Sets whether the `maxmemory-policy` allows eviction.
     pub fn set_evicts(&self, evicts: bool) {
         self.state.borrow_mut().eviction.evicts = evicts;
     }
 
-    /// Whether what needs room is to be refused.
+    /// Whether commands that need memory must be rejected.
     pub fn is_memory_full(&self) -> bool {
         self.state.borrow().eviction.is_full()
     }
 
-    /// How many bytes the shards are to find keys for, if they are to look. To be followed by
+    /// The bytes of candidates to request from the shards, if a search is due. Follow with
     /// [`Sequencer::start_victim_search`].
     #[inline]
     pub fn victim_bytes_wanted(&self) -> Option<u64> {
@@ -205,12 +203,12 @@ impl Sequencer {
         state.eviction.bytes_wanted(clock::monotonic_ms)
     }
 
-    /// So many shards were asked.
+    /// Records that a search has started on `shards` shards.
     pub fn start_victim_search(&self, shards: usize) {
         self.state.borrow_mut().eviction.start_search(shards);
     }
 
-    /// Lets the next entries remove what a shard has found, as far as they need room.
+    /// Adds a shard's candidates, which the next entries evict as needed.
     pub fn add_victims(&self, victims: Victims) {
         let mut state = self.state.borrow_mut();
         state.eviction.add(victims, clock::monotonic_ms());

@@ -1,21 +1,18 @@
-//! What the sequencer exchanges with other nodes: batches, and questions for a read index.
+//! The sequencer's exchanges with other nodes: forwarded batches and read index requests.
 //!
-//! **A write on a follower.** The follower sends the batches that wait to the leader, in one call at a time.
-//! The leader takes them into its next entries, each under its node and number. When the follower applies
-//! such an entry, it knows its own batch again, and answers the clients from its own shards. So no replies
-//! travel between nodes, and pipelines, transactions and `WATCH` work on every node. A call may fall into
-//! several entries. It counts as refused only if none of them holds any of it, and nothing of a call is
-//! proposed behind a part that has failed.
+//! **A write on a follower.** The follower sends its waiting batches to the leader, one call at a time. The leader puts
+//! them into its next entries, each under its node and number. When the follower applies such an entry, it recognizes
+//! its batch and replies to the clients from its own shards. So no replies travel between nodes, and pipelines,
+//! transactions and `WATCH` work on every node. A call may span several entries. It counts as rejected only if none of
+//! its batches was logged, and no batch is proposed after an earlier one of its call has failed.
 //!
-//! **A leader that is lost.** Whether its entry is in the log is not known, so nothing behind that batch is
-//! sent. When an entry of a later term is applied, it is: terms in a log never fall. Either the batch was
-//! met by then and is answered, or it will never come and is sent to the new leader. After
-//! [`BATCH_TIMEOUT_MS`](crate::limits::BATCH_TIMEOUT_MS) without an answer, its clients are told
-//! `-UNCERTAIN`.
+//! **Loss of the leader.** A batch in flight is then in doubt, and no later batch is sent. Applying an entry of a later
+//! term resolves the doubt, because terms in a log never decrease. Either the batch has been applied by then, or it
+//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::limits::BATCH_TIMEOUT_MS) without
+//! an outcome, its clients get `-UNCERTAIN`.
 //!
-//! **A linearizable read.** One round at a time asks the leader up to which index this node must have applied
-//! the log; it serves all reads that wait. Reads right before a batch of this node need no round: the batch
-//! entered the log after they came.
+//! **A linearizable read.** A *round* requests one read index from the leader for all waiting reads. One round runs at
+//! a time. Reads queued right before a local batch need none, because that batch entered the log after they arrived.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -33,29 +30,28 @@ use super::entry::{BatchId, EntryWriter};
 use super::queue::{BatchState, RunTarget};
 use super::sequencer::{Outgoing, Sequencer, State, push_outcome};
 
-/// A batch of another node.
+/// A batch that another node has forwarded to this leader.
 pub struct ForwardedBatch {
     pub id: BatchId,
     pub commands: Bytes,
     pub sync: bool,
-    /// The term in which its node believes this one to lead.
+    /// The term in which the sender believes this node to be the leader.
     pub term: u64,
-    /// Told once it is applied here, or why it will not be. Shared by the batches of one call.
+    /// Receives the batch's outcome. Shared by the batches of one call.
     pub responder: Rc<ForwardResponder>,
 }
 
-/// Answers a call once the last of its batches has come to its end. They may have gone into several
-/// entries: it was refused only where each of them was.
+/// Responds to a forward call once all its batches have an outcome. They may span several entries, so the call counts
+/// as rejected only if every batch was.
 pub struct ForwardResponder {
     sender: RefCell<Option<oneshot::Sender<Result<(), Unavailable>>>>,
     pending: Cell<usize>,
-    /// Batches that are in the log, or may be.
+    /// Some batch is in the log, or may be.
     logged: Cell<bool>,
     failed: RefCell<Option<Unavailable>>,
 }
 
 impl ForwardResponder {
-    /// For a call of so many batches.
     pub fn new(
         sender: oneshot::Sender<Result<(), Unavailable>>,
         batches: usize,
@@ -68,7 +64,7 @@ impl ForwardResponder {
         })
     }
 
-    /// One of the batches has come to its end.
+    /// Records the outcome of one batch.
     pub fn complete(&self, result: Result<(), Unavailable>) {
         self.pending.set(self.pending.get().saturating_sub(1));
         match result {
@@ -88,18 +84,18 @@ impl ForwardResponder {
             Some(_) => Err(Unavailable::Uncertain),
         };
         if let Some(sender) = self.sender.borrow_mut().take() {
-            // The caller may be gone.
+            // The receiver may have been dropped.
             let _ = sender.send(outcome);
         }
     }
 
-    /// Whether one of the batches was not logged, or may not have been: none behind it may be.
+    /// Whether a batch was rejected or is in doubt. No later batch of the call may then be logged.
     pub fn has_failed(&self) -> bool {
         self.failed.borrow().is_some()
     }
 }
 
-/// What was passed on between nodes.
+/// Counts forward calls sent, forwarded batches proposed, read index rounds and failed proposals.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SequencerCounts {
     pub forwarded: u64,
@@ -108,11 +104,11 @@ pub struct SequencerCounts {
     pub failed: u64,
 }
 
-/// The call to the leader.
+/// The state of the forward call to the leader.
 pub enum ForwardState {
     Idle,
     Ready(ForwardCall),
-    /// The call with this number is under way.
+    /// The call with this number is in flight.
     Sent(u64),
 }
 
@@ -122,26 +118,25 @@ pub struct ForwardCall {
     pub leader: u64,
     pub term: u64,
     pub sync: bool,
-    /// Its batches are to be on every voter's disk.
+    /// The batches must reach every voter's disk.
     pub all: bool,
     /// Laid out as an entry.
     pub batches: Bytes,
 }
 
-/// How a call to the leader ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ForwardOutcome {
-    /// The leader has applied it.
+    /// The leader has applied the batches.
     Done,
-    /// It is certain that the leader did not propose it.
+    /// The leader has certainly not proposed the batches.
     Refused,
-    /// As that, because every voter was to have it and one cannot be reached.
+    /// Rejected because the batches require all voters, and one is unreachable.
     NoReplicas,
     Unknown,
 }
 
 impl Sequencer {
-    /// Takes batches of another node.
+    /// Queues a batch that another node has forwarded.
     pub fn submit_forwarded(&self, mut batch: ForwardedBatch) {
         // A follower that has just restarted may not have applied the minimum yet.
         batch.sync |= self.min_durability() >= Durability::High;
@@ -160,12 +155,11 @@ impl Sequencer {
         });
     }
 
-    /// The call that is to be made to the leader.
+    /// Takes the forward call that is ready to be sent.
     pub fn take_forward(&self) -> Option<ForwardCall> {
         self.state.borrow_mut().take_forward()
     }
 
-    /// A call to the leader has ended.
     pub fn on_forward_done(&self, call: u64, result: &ForwardOutcome) {
         self.state
             .borrow_mut()
@@ -173,14 +167,14 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Begins a round for a read index where reads wait for one and none is under way.
+    /// Starts a read index round, if reads need one and none is in flight.
     pub fn start_read_round(&self) -> Option<u64> {
         self.state
             .borrow_mut()
             .start_read_round(clock::monotonic_ms())
     }
 
-    /// The round has ended: its reads may run once `index` is applied; `None`: it failed.
+    /// Completes a round. Its reads may run once `index` is applied; `None` means that it failed.
     pub fn on_read_round_done(&self, round: u64, index: Option<u64>) {
         self.state
             .borrow_mut()
@@ -198,10 +192,9 @@ impl State {
         self.needs_poll = true;
     }
 
-    /// Puts what waits into a call to the leader, where one is known and no other call is under
-    /// way.
+    /// Builds a forward call from the waiting batches, if a leader is known and no other call is in flight.
     pub fn prepare_forward(&mut self, now_ms: u64) {
-        // A witness would not meet it in the log, nor know how it ended.
+        // A witness stores no payloads, so it could never learn a batch's outcome.
         if self.degraded == Some(Unavailable::Witness) {
             return self.refuse_all(&Unavailable::Witness);
         }
@@ -215,7 +208,7 @@ impl State {
             return;
         }
         if now_ms < self.send_after_ms {
-            // Looked at again with the next tick at the latest.
+            // The next tick retries at the latest.
             self.needs_poll = false;
             return;
         }
@@ -286,9 +279,8 @@ impl State {
         self.resolve_in_doubt(self.position.term);
     }
 
-    /// There is a newer term: nobody waits any longer for a leader of the one before, which may be
-    /// hung and answer its calls late or never. What was sent to it is decided by the first entry
-    /// of a newer term, reads ask anew.
+    /// Stops waiting for the previous term's leader, which may hang. Batches sent to it are in doubt until the first
+    /// entry of a newer term is applied, and reads request a new index.
     pub fn on_new_term(&mut self) {
         let unsent = match std::mem::replace(&mut self.forward, ForwardState::Idle) {
             ForwardState::Ready(forward) => Some(forward.call),
@@ -302,7 +294,7 @@ impl State {
                 }
             }
         }
-        // That entry may have been applied before this was looked at, and no other may come soon.
+        // That entry may already be applied, and no other may follow soon.
         self.resolve_in_doubt(self.position.term);
         self.read_round = None;
         self.queue.restart_reads();

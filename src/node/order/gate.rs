@@ -1,6 +1,6 @@
 //! Holds a node's batches in its queue while its group may not serve.
 //!
-//! A new group hands back every command until it owns its slots. A pipeline that reached its log on both sides of that
+//! A new group bounces every command until it owns its slots. A pipeline that reached its log on both sides of that
 //! point would run out of order, so the commands wait here instead.
 
 use futures::channel::oneshot;
@@ -16,7 +16,7 @@ use super::sequencer::{Sequencer, State};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gate {
     Open,
-    /// While the node is in this group, which its catalog shows to own slots.
+    /// Open while the node is in this group, which owns slots according to its catalog.
     OpenIn(u16),
     Closed,
 }

@@ -17,20 +17,19 @@ use std::time::{Duration, Instant};
 use crate::clock::moving_average;
 use crate::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 
-/// The next entry waits for more commands for one part in so many of an entry's usual time.
+/// The next entry waits for more commands for at most the average entry latency divided by this.
 const DELAY_DIVISOR: u32 = 2;
 
 /// The latency of the leader's entries, sampled one at a time.
 #[derive(Default)]
 pub struct GroupCommit {
     sample: Option<EntrySample>,
-    /// Usually: from the proposal until the entry is written here, and from there until it is
-    /// committed.
+    /// Average time from proposal to the local write. `commit_time` is the average from there to the commit.
     write_time: Duration,
     commit_time: Duration,
-    /// As `write_time`, but nothing for an entry that the disk was not waited for.
+    /// Like `write_time`, but zero for entries that did not wait for the disk.
     sync_time: Duration,
-    /// The least of `commit_time` lately: the network's part of it, without the queues that load builds.
+    /// The recent minimum of `commit_time`: the network latency, without queueing under load.
     quorum_latency: Duration,
     last_proposed: Option<Instant>,
     collecting: Option<Collecting>,
@@ -61,14 +60,14 @@ impl GroupCommit {
         });
     }
 
-    /// The newest entry was written here.
+    /// Records that the newest entry was written locally.
     pub fn written(&mut self, now: Instant) {
         if let Some(sample) = &mut self.sample {
             sample.written.get_or_insert(now);
         }
     }
 
-    /// An entry has ended, one way or the other.
+    /// Records that an entry was committed or has failed.
     pub fn on_entry_done(&mut self, tag: u64, now: Instant) {
         let Some(sample) = self.sample.take_if(|sample| sample.tag == tag) else {
             return;
@@ -83,7 +82,7 @@ impl GroupCommit {
                 .written
                 .map_or(Duration::from_nanos(1), |at| at - sample.proposed),
         );
-        // It falls at once, and rises slowly.
+        // The estimate falls at once and rises slowly.
         let remote = now
             - if sample.sync {
                 written
@@ -104,8 +103,7 @@ impl GroupCommit {
             .map(|last| last + gap)
     }
 
-    /// An entry was committed, with which `commands` were answered, or which wait for the next: as many
-    /// may be there again soon.
+    /// After a commit, makes the next entry wait for `commands` commands: those just answered plus those queued.
     pub fn collect(&mut self, commands: usize, now: Instant) {
         let delay_max = (self.write_time + self.commit_time) / DELAY_DIVISOR;
         self.collecting = self.waits_for_commit().then(|| Collecting {
@@ -114,7 +112,7 @@ impl GroupCommit {
         });
     }
 
-    /// Until when the next entry waits for more, while `commands` stand in the queue.
+    /// The time until which the next entry waits, with `commands` in the queue.
     pub fn collects_until(&mut self, commands: usize, now: Instant) -> Option<Instant> {
         self.collecting
             .take_if(|collecting| collecting.commands <= commands || collecting.until <= now);
@@ -135,7 +133,7 @@ mod tests {
         let mut now = Instant::now();
         for tag in 0..count {
             group_commit.proposed(tag, true, now);
-            // One that leaves meanwhile is not measured.
+            // A second entry in flight is not sampled.
             group_commit.proposed(tag + 1, true, now);
             now += Duration::from_micros(write_us);
             group_commit.written(now);

@@ -19,7 +19,7 @@ pub(super) struct LeaderClock {
     entry_ms: u64,
     /// By how much the local wall clock is ahead.
     skew_ms: i64,
-    /// When the leader was last asked or heard, on the steady clock.
+    /// When the leader's time was last requested or received, on the steady clock.
     polled_ms: u64,
 }
 
@@ -50,7 +50,7 @@ impl LeaderClock {
         };
     }
 
-    /// The leader is not heard any more. Its last reading still holds for reads that have their index.
+    /// Called when contact with the leader is lost. The last reading stays valid for reads that have their index.
     pub(super) fn reset_skew(&mut self) {
         self.skew_ms = 0;
     }

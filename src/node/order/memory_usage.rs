@@ -64,7 +64,7 @@ impl MemoryUsage {
         }
     }
 
-    /// Updates the peak, and in the server the fragmentation estimate. About ten times a second.
+    /// Updates the peak, and in the server the fragmentation estimate. Called about ten times a second.
     pub fn sample(&self) {
         match self {
             MemoryUsage::Process => memory::sample(),

@@ -1,10 +1,9 @@
-//! What the cores hand over, in one order: batches into log entries, entries and reads into
-//! deliveries.
+//! Puts the cores' submissions into one order: batches become log entries, and entries and reads become deliveries.
 //!
 //! ```text
-//! submission -> queue -> forming -> entry -> the group -> sequencer -> delivery
-//!                  \--> forward: to the leader, where another node leads
-//!                  \--> proxy: the same, where this one cannot answer its clients
+//! submission -> queue -> batching -> entry -> Raft -> sequencer -> delivery
+//!                  \--> forward: to the leader, if another node leads
+//!                  \--> proxy: the same, if this node cannot serve its clients
 //! ```
 //!
 //! Not done here: the calls between nodes (`cluster`), the shards' work on a delivery

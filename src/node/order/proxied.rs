@@ -21,31 +21,31 @@ use super::proxy::{ALL, ProxyReplies, READ, RESP3, SYNC, flags_of};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
-/// Stands where a batch's core would.
+/// The origin core of a proxied batch.
 pub const REMOTE_ORIGIN: usize = usize::MAX;
 
-/// What numbers that stand for a call have, and those of connections have not.
+/// Set in the client ids of proxied calls, and never in those of connections.
 const PROXIED_BIT: u64 = 1 << 63;
 
-/// Answers proxied requests.
+/// Collects the replies to proxied requests.
 #[derive(Default)]
 pub struct ProxiedClients {
     calls: RefCell<BTreeMap<u64, ProxiedCall>>,
-    /// No number serves twice: a reply may come late.
+    /// Call numbers are never reused, because a reply may arrive late.
     next: Cell<u64>,
     /// `min-durability`. The sender has applied its own, but a node that cannot apply its log has an old one.
     min_durability: Cell<Option<Durability>>,
 }
 
-/// The commands of one call.
+/// The replies collected for one call.
 struct ProxiedCall {
     /// In the order of the commands.
     replies: Vec<Option<Vec<u8>>>,
     missing: usize,
     bytes: usize,
-    /// The writes are to be on the disk of every voter, and that is not known yet.
+    /// The writes require all voters, whose acknowledgements are pending.
     is_held: bool,
-    /// The log index in the answer of another leader that has run the commands, or 0.
+    /// The log index in the response of another leader that has run the commands, or 0.
     remote_index: u64,
     sender: oneshot::Sender<Option<Bytes>>,
 }
@@ -63,7 +63,7 @@ impl ProxiedCall {
         }
     }
 
-    /// Layout: `proxy`.
+    /// Sends the response, in the format that `proxy` describes.
     fn respond(self, index: u64) {
         let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
         response.put_u64_le(index.max(self.remote_index));
@@ -71,7 +71,7 @@ impl ProxiedCall {
             response.put_u32_le(reply.len() as u32);
             response.put_slice(&reply);
         }
-        // Who asked may be gone.
+        // The receiver may have been dropped.
         let _ = self.sender.send(Some(response.into()));
     }
 }
@@ -86,8 +86,8 @@ impl Sequencer {
         self.proxied.min_durability.get().unwrap_or(Durability::Low)
     }
 
-    /// Takes what another node asks for its clients. Resolves to the answer, or to `None` where certainly
-    /// nothing was done. `None`: it is cut, or this node does not take it.
+    /// Queues a proxied request. The receiver yields the response, or `None` if certainly nothing ran. Returns `None`
+    /// if the request is malformed or has a blocking command.
     pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let number = self.proxied.next.get();
         let submission = submission(request, PROXIED_BIT | number, self.min_durability())?;
@@ -108,12 +108,12 @@ impl Sequencer {
         Some(response)
     }
 
-    /// Whether a call is not answered yet.
+    /// Whether any proxied call is pending.
     pub fn has_proxied(&self) -> bool {
         !self.proxied.calls.borrow().is_empty()
     }
 
-    /// A shard has answered a command.
+    /// Records a shard's reply to a proxied command.
     pub fn proxied_replied(&self, caller: &Caller, reply: Vec<u8>) {
         self.update_call(caller.client, |call| {
             let reply = match call.bytes + reply.len() > PEER_RESPONSE_BYTES_MAX && call.bytes > 0 {
@@ -124,7 +124,7 @@ impl Sequencer {
         });
     }
 
-    /// This node leads no more, and another one has served its guests.
+    /// Records the replies to a proxied batch that this node, no longer the leader, has proxied in turn.
     pub fn proxied_relayed(&self, local: &BatchOrigin, replies: &ProxyReplies) {
         let Some(first) = local.callers.first() else {
             return;
@@ -140,12 +140,12 @@ impl Sequencer {
         });
     }
 
-    /// A batch was refused. Where nothing else was done of its call, all of that is.
+    /// Handles the rejection of a proxied batch. If nothing of its call has run, the whole call is rejected.
     pub fn proxied_rejected(&self, local: &BatchOrigin, reason: &Unavailable) {
         let Some(first) = local.callers.first() else {
             return;
         };
-        // Refused for good, its reads go on.
+        // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if reason.is_refusal() && !reads_continue {
             let mut calls = self.proxied.calls.borrow_mut();
@@ -164,7 +164,7 @@ impl Sequencer {
         });
     }
 
-    /// Every voter has a batch on disk; or that is not known, as the error says.
+    /// Releases a batch that waited for all voters. An `error` replaces the replies to its writes.
     pub fn proxied_released(&self, local: &BatchOrigin, error: Option<&Error>) {
         let Some(first) = local.callers.first() else {
             return;
@@ -178,7 +178,7 @@ impl Sequencer {
         });
     }
 
-    /// Answers the call once nothing of it is missing.
+    /// Applies `change` to a call, and responds once the call is complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
         let (number, mut calls) = (client & !PROXIED_BIT, self.proxied.calls.borrow_mut());
         let Some(call) = calls.get_mut(&number) else {
@@ -203,7 +203,7 @@ fn encoded(error: &Error) -> Vec<u8> {
     bytes
 }
 
-/// The batch of a request, for `client`; `None` where it is cut, or has a command that may wait.
+/// Decodes a request into a batch for `client`. Returns `None` if it is malformed or has a blocking command.
 fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Submission> {
     let mut flags = request.try_get_u8().ok()?;
     let count = request.try_get_u32_le().ok()? as usize;

@@ -1,28 +1,28 @@
-//! Has the leader serve the clients of a node that cannot.
+//! Proxying: the leader serves the clients of a follower that cannot.
 //!
-//! A follower answers its clients from its own shards, as it applies the log. One whose disk is full applies
-//! nothing new, and one that was away has much to apply first. Meanwhile what its clients ask goes to the
-//! leader with all that it takes to answer it, one call at a time, and the replies come back: see `proxied`.
+//! A follower normally replies from its own shards as it applies the log. With a full disk it applies nothing new, and
+//! after an outage it has a long backlog. It then sends its clients' requests to the leader, one call at a time, and
+//! relays the replies. `proxied` is the leader's side.
 //!
 //! | bytes of a request | meaning |
 //! |---|---|
-//! | 1 | 1: a write is to be on disk; 2: on every voter's |
+//! | 1 | 1: sync the writes; 2: sync them on every voter |
 //! | 4 | count of commands |
 //! | 1 each | 1: a read; 2: the client speaks RESP3 |
 //! | 4 | length of the writes |
 //! | .. | the writes, then the reads, as `command::mutation` lays them out |
 //!
-//! | bytes of an answer | meaning |
+//! | bytes of a response | meaning |
 //! |---|---|
-//! | 8 | an index of the log that is not below that of the writes |
+//! | 8 | a log index at or after the writes |
 //! | .. | the replies in the order of the commands: 4 bytes length, then the reply |
 //!
 //! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
 //! slot.
 //!
-//! Not sent, and answered with what keeps the node from serving: commands that may wait for a key, since who
-//! waits is known to the shards that he is connected to; and what reads for a client that is told of changes,
-//! which this node does not hear of.
+//! Two kinds of command are not proxied, and get the error for this node's degraded state: blocking commands, because a
+//! waiter lives on its own node's shards; and the reads of tracking clients, because this node would not see the
+//! changes that invalidate them.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -44,35 +44,34 @@ pub const ALL: u8 = 2;
 pub const READ: u8 = 1;
 pub const RESP3: u8 = 2;
 
-/// What the leader is to do in the place of this node.
+/// Client requests for the leader to execute.
 pub struct ProxyCall {
     pub call: u64,
     pub leader: u64,
     pub request: Bytes,
 }
 
-/// How that ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyOutcome {
     Done(Bytes),
-    /// It is certain that nothing was done.
+    /// Certainly nothing was executed.
     Refused,
     Unknown,
 }
 
-/// A call under way, or about to be made.
+/// A proxy call that is in flight or ready to be sent.
 pub struct Proxying {
     call: u64,
     leader: u64,
     /// Since when another node is known to lead.
     deposed_ms: Option<u64>,
     ready: Option<ProxyCall>,
-    /// The batches with their numbers, and which of their commands went.
+    /// Each batch's number, and which of its commands were sent.
     batches: Vec<(u64, Vec<bool>)>,
 }
 
 impl Proxying {
-    /// The call, to be made.
+    /// Takes the call if it has not been sent yet.
     pub fn take(&mut self) -> Option<ProxyCall> {
         self.ready.take()
     }
@@ -81,15 +80,15 @@ impl Proxying {
 /// The replies to a batch, in the order of its callers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyReplies {
-    /// An index of the log that is not below that of its writes.
+    /// A log index at or after the batch's writes.
     pub index: u64,
-    /// `None`: the command did not go, and did nothing.
+    /// `None` for a command that did not run.
     pub replies: Vec<Option<Bytes>>,
-    /// Why this node does not serve those itself.
+    /// The error for the commands without a reply.
     pub reason: Unavailable,
 }
 
-/// A request as it is put together.
+/// Builds a proxy request.
 #[derive(Default)]
 pub struct Request {
     flags: u8,
@@ -106,7 +105,7 @@ impl Request {
         request
     }
 
-    /// Makes its writes at least this durable.
+    /// Makes the writes at least this durable.
     pub fn raise(&mut self, level: Durability) {
         self.flags |= flags_of(level);
     }
@@ -145,7 +144,7 @@ impl Request {
         Some(request)
     }
 
-    /// Has the replies not wait for every voter.
+    /// Drops the requirement to wait for every voter.
     pub fn without_all(mut self) -> Request {
         self.flags &= !ALL;
         self
@@ -155,14 +154,14 @@ impl Request {
         self.writes.len() + self.reads.len()
     }
 
-    /// Whether a batch may go with what there is: the leader takes all of it, or nothing.
+    /// Whether `batch` fits and agrees on durability `all`: the leader accepts or rejects a request as a whole.
     fn can_add(&self, batch: &Batch) -> bool {
         let bytes = self.bytes() + batch.commands().len() + batch.local.reads.len();
         let same_level = (self.flags & ALL != 0) == batch.local.all;
         self.commands.is_empty() || (same_level && bytes <= ENTRY_BYTES_SOFT)
     }
 
-    /// Adds the commands of a batch that may go. Answers which do.
+    /// Adds the commands of a batch that can be proxied. Returns a flag for each command.
     fn add(&mut self, batch: &Batch) -> Vec<bool> {
         self.flags |= if batch.sync { SYNC } else { 0 };
         self.flags |= if batch.local.all { ALL } else { 0 };
@@ -203,14 +202,13 @@ pub(super) fn flags_of(level: Durability) -> u8 {
     }
 }
 
-/// Whether another node can answer a command for this one.
 fn can_proxy(caller: &Caller, command: &[u8]) -> bool {
     let spec = mutation::head(command).and_then(|head| by_id(head.id));
     let may_block = spec.is_none_or(|spec| spec.waits.is_some()) || caller.waiter().is_some();
     !may_block && !caller.is_tracked()
 }
 
-/// The index and the replies of an answer; `None` where it is cut.
+/// Decodes a response into its log index and replies. Returns `None` if it is truncated.
 pub fn decode_replies(mut response: Bytes) -> Option<(u64, Vec<Bytes>)> {
     let index = response.try_get_u64_le().ok()?;
     let mut replies = Vec::new();
@@ -225,13 +223,12 @@ pub fn decode_replies(mut response: Bytes) -> Option<(u64, Vec<Bytes>)> {
 }
 
 impl Sequencer {
-    /// The call that is to be made to the leader in the place of this node.
+    /// Takes the proxy call that is ready to be sent.
     pub fn take_proxy_call(&self) -> Option<ProxyCall> {
         let mut state = self.state.borrow_mut();
         state.proxying.as_mut()?.take()
     }
 
-    /// It has ended.
     pub fn on_proxy_done(&self, call: u64, outcome: ProxyOutcome) {
         let mut state = self.state.borrow_mut();
         state.on_proxy_done(call, outcome, clock::monotonic_ms());
@@ -241,7 +238,7 @@ impl Sequencer {
 }
 
 impl State {
-    /// Whether the leader serves for this node.
+    /// Whether this node must proxy its clients' requests to the leader.
     pub fn must_proxy(&self) -> bool {
         let is_follower = matches!(self.raft_status.role, RaftRole::Follower { .. });
         let cannot_apply = matches!(
@@ -251,7 +248,7 @@ impl State {
         is_follower && cannot_apply
     }
 
-    /// Puts what waits into a call to the leader, where no other is under way.
+    /// Builds a proxy call from the waiting batches, unless one is in flight.
     pub fn prepare_proxy(&mut self, now_ms: u64) {
         let RaftRole::Follower { leader } = self.raft_status.role else {
             return;
@@ -260,14 +257,14 @@ impl State {
             return;
         }
         if now_ms < self.send_after_ms {
-            // Looked at again with the next tick at the latest.
+            // The next tick retries at the latest.
             self.needs_poll = false;
             return;
         }
         let call = self.allocate_number();
         let (mut request, mut batches) = (Request::default(), Vec::new());
         for batch in self.queue.iter_mut() {
-            // What was sent otherwise comes to its end first.
+            // Batches that were already proposed or forwarded must complete first.
             if !batch.is_unsent() || !request.can_add(batch) {
                 break;
             }
@@ -297,7 +294,7 @@ impl State {
     }
 
     pub fn on_proxy_done(&mut self, call: u64, outcome: ProxyOutcome, now_ms: u64) {
-        // One that was given up is forgotten.
+        // Ignore a call that was abandoned.
         let Some(proxying) = self.proxying.take_if(|proxying| proxying.call == call) else {
             return;
         };
@@ -329,7 +326,7 @@ impl State {
                 replies: replies.collect(),
                 reason: self.degraded.clone().unwrap_or(Unavailable::Loading),
             };
-            // Its clients may have been told otherwise.
+            // The batch may have timed out meanwhile.
             if let Some(batch) = self.queue.remove(number) {
                 let result = Outgoing::Replies(batch.local, proxy_replies.into());
                 push_outcome(&mut self.outgoing, result);
@@ -339,7 +336,7 @@ impl State {
         self.queue.restart_reads();
     }
 
-    /// Nothing is known of a call, or that it was `refused`: whatever has done nothing waits again.
+    /// After a failed call, requeues the batches that certainly had no effect, and reports the others as uncertain.
     fn retry_or_fail(&mut self, proxying: &Proxying, refused: bool) {
         for (number, _) in &proxying.batches {
             let found = self.queue.iter_mut().find(|one| one.number == *number);
@@ -370,7 +367,7 @@ impl State {
         }
     }
 
-    /// Forgets the call whose clients were all told otherwise.
+    /// Drops the proxy call if all its batches have timed out.
     pub fn drop_orphaned_proxy_call(&mut self) {
         let Some(call) = self.proxying.as_ref().map(|proxying| proxying.call) else {
             return;

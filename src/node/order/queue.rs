@@ -1,4 +1,4 @@
-//! What this node's cores handed over and what is not answered yet, in order.
+//! The queue of this node's pending batches, in submission order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,22 +17,21 @@ pub struct Batch {
     pub data: BatchData,
     pub local: Arc<BatchOrigin>,
     pub sync: bool,
-    /// When it was handed over.
+    /// When the batch was submitted.
     pub submitted_ms: u64,
-    /// How much of its wait was for long scripts.
+    /// Time spent waiting for long scripts, which does not count towards the timeout.
     pub script_wait_ms: u64,
     pub state: BatchState,
 }
 
 /// The commands of a batch.
 pub enum BatchData {
-    /// Behind [`HEAD_BYTES`] of room.
+    /// A buffer that starts with [`HEAD_BYTES`] reserved bytes.
     Commands(Vec<u8>),
-    /// Here in what was sent.
+    /// A range of the payload in which the batch was sent.
     Sent(Bytes, Range<usize>),
 }
 
-/// How far a batch has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchState {
     /// Not sent, or certainly not in the log.
@@ -41,18 +40,18 @@ pub enum BatchState {
     Proposed(u64),
     /// In a call to the node that led in `term`.
     Forwarded { call: u64, term: u64 },
-    /// Perhaps in the log, with this term.
+    /// May or may not have been logged in `term`.
     InDoubt { term: u64 },
-    /// In a call to the leader, which serves for this node.
+    /// In a proxy call to the leader.
     Proxied { call: u64 },
-    /// Reads alone: the round that asks for their index, and the index once it is known.
+    /// A read-only batch, with its read index round and, once known, the index.
     Reads {
         round: Option<u64>,
         index: Option<u64>,
     },
 }
 
-/// Batches that may be sent together: places in the queue.
+/// A range of the queue whose waiting batches may be sent together.
 #[derive(Debug, Default)]
 pub struct BatchRun {
     range: Range<usize>,
@@ -60,12 +59,12 @@ pub struct BatchRun {
     pub bytes: usize,
 }
 
-/// Who is to take a run.
+/// Where a run is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunTarget {
-    /// The group on this node.
+    /// Proposed to the local Raft group.
     Group,
-    /// The leader, by a call.
+    /// Forwarded to the leader.
     Leader,
 }
 
@@ -73,7 +72,6 @@ pub enum RunTarget {
 pub struct Queue(VecDeque<Batch>);
 
 impl Batch {
-    /// Its commands.
     pub fn commands(&self) -> &[u8] {
         match &self.data {
             BatchData::Commands(commands) => commands.get(HEAD_BYTES..).unwrap_or_default(),
@@ -81,7 +79,7 @@ impl Batch {
         }
     }
 
-    /// Its buffer, with room for a head. To be followed by [`Batch::mark_sent`].
+    /// Takes the commands in a buffer with space for an entry's header. Follow with [`Batch::mark_sent`].
     pub fn take_commands(&mut self) -> Vec<u8> {
         match &mut self.data {
             BatchData::Commands(commands) => std::mem::take(commands),
@@ -93,13 +91,13 @@ impl Batch {
         }
     }
 
-    /// It was sent as the part `range` of `payload`.
+    /// Records that the batch was sent as `range` of `payload`.
     pub fn mark_sent(&mut self, payload: Bytes, range: Range<usize>, state: BatchState) {
         self.data = BatchData::Sent(payload, range);
         self.state = state;
     }
 
-    /// It was certainly not logged.
+    /// Makes a batch that was certainly not logged eligible for sending again.
     pub fn requeue(&mut self) {
         self.state = match self.commands().is_empty() {
             true => BatchState::Reads {
@@ -110,7 +108,7 @@ impl Batch {
         };
     }
 
-    /// Whether it was not sent, or has nothing to be sent.
+    /// Whether the batch waits to be sent, or has only reads.
     pub fn is_unsent(&self) -> bool {
         matches!(self.state, BatchState::Waiting | BatchState::Reads { .. })
     }
@@ -133,7 +131,7 @@ impl Queue {
         self.0.pop_front()
     }
 
-    /// Takes out the batch with this number. O(1) at the front.
+    /// Removes the batch with this number. O(1) at the front.
     pub fn remove(&mut self, number: u64) -> Option<Batch> {
         let index = self.0.iter().position(|batch| batch.number == number)?;
         self.0.remove(index)
@@ -147,7 +145,7 @@ impl Queue {
         self.0.iter_mut()
     }
 
-    /// Commands of the batches that wait.
+    /// The number of commands in the waiting batches.
     pub fn commands_waiting(&self) -> usize {
         let waiting = self
             .0
@@ -156,7 +154,7 @@ impl Queue {
         waiting.map(|batch| batch.local.callers.len()).sum()
     }
 
-    /// Bytes of the largest batch, where it is so large that it takes time; otherwise 0.
+    /// The size of the largest batch if it exceeds `REPLICATE_BYTES_MAX`, otherwise 0.
     pub fn largest_bytes(&self) -> usize {
         let bytes = self.0.iter().map(Batch::bytes);
         bytes
@@ -165,15 +163,15 @@ impl Queue {
             .unwrap_or(0)
     }
 
-    /// The first batches that wait, up to the bounds (one larger batch goes alone). Empty where
-    /// one ahead of them went another way: it has to come to its end first.
+    /// Selects the first waiting batches, up to the bounds; an oversized batch is sent by itself. The run stops at a
+    /// batch that is in doubt or was sent by another route, which must complete first.
     pub fn next_run(&self, target: RunTarget, bytes_max: usize, batches_max: usize) -> BatchRun {
         let mut run = BatchRun::default();
         for (index, batch) in self.0.iter().enumerate() {
             match (batch.state, target) {
                 (BatchState::Reads { .. }, _) => {}
                 (BatchState::Waiting, _) => {
-                    // The leader refuses, or not, a call as a whole.
+                    // The leader accepts or rejects a call as a whole.
                     let first = self.0.get(run.range.start);
                     let same_level = first.is_none_or(|first| first.local.all == batch.local.all);
                     if run.batches > 0 && target == RunTarget::Leader && !same_level {
@@ -205,8 +203,8 @@ impl Queue {
             .filter(|batch| batch.state == BatchState::Waiting)
     }
 
-    /// Writes the batches of a run as this `node`'s. Answers whether one is to be synced, and whether
-    /// one is by every voter.
+    /// Appends the batches of a run under the id `node`. Returns whether any needs a sync, and whether any needs all
+    /// voters.
     pub fn write(&mut self, run: &BatchRun, node: u64, writer: &mut EntryWriter) -> (bool, bool) {
         let (mut sync, mut all) = (false, false);
         for batch in self.waiting_in(run) {
@@ -218,7 +216,7 @@ impl Queue {
         (sync, all)
     }
 
-    /// What was written of a run was sent, in `payload` behind `parts_before` other parts.
+    /// Marks a run as sent in `payload`, where it follows `parts_before` other parts.
     pub fn mark_sent(
         &mut self,
         run: &BatchRun,
@@ -233,8 +231,7 @@ impl Queue {
         }
     }
 
-    /// The batches of a call were refused for good: to `refused` with them. Their reads go on in
-    /// their places.
+    /// Passes the batches of a permanently rejected call to `refused`. Their reads keep their queue positions.
     pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
         for batch in &mut self.0 {
             if matches!(batch.state, BatchState::Forwarded { call: one, .. } if one == call) {
@@ -251,8 +248,8 @@ impl Queue {
         self.0.retain(|batch| !is_empty(batch));
     }
 
-    /// Takes out the batch with this number, which was met in the log, and the reads ahead of it,
-    /// in order, to `reads`.
+    /// Removes and returns the committed batch `number`. Also removes the read-only batches ahead of it, and passes
+    /// them to `reads` in order.
     pub fn take(
         &mut self,
         number: u64,
@@ -276,7 +273,7 @@ impl Queue {
         found
     }
 
-    /// Takes the reads at the front where they may run with `applied` applied.
+    /// Pops the front batch if it is read-only and may run at log index `applied`.
     pub fn pop_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
         let BatchState::Reads { index, .. } = self.0.front()?.state else {
             return None;
@@ -301,7 +298,7 @@ impl Queue {
         }
     }
 
-    /// The round told `read_index`, or failed: then its reads wait for another.
+    /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
     pub fn end_round(&mut self, number: u64, read_index: Option<u64>) {
         for batch in &mut self.0 {
             if let BatchState::Reads { round, index } = &mut batch.state
@@ -325,8 +322,8 @@ impl Queue {
         }
     }
 
-    /// An entry of `term` was applied: what may have been logged in an earlier one was not.
-    /// Answers whether something waits again.
+    /// Requeues the batches in doubt from before `term`: an entry of `term` was applied, so they were never logged.
+    /// Returns whether there were any.
     pub fn resolve_in_doubt(&mut self, term: u64) -> bool {
         let mut any = false;
         for batch in &mut self.0 {
@@ -340,7 +337,7 @@ impl Queue {
         any
     }
 
-    /// Takes out every batch that was sent and has not come to its end.
+    /// Removes every batch that is proposed, forwarded or in doubt.
     pub fn take_sent(&mut self, mut sent: impl FnMut(Batch)) {
         for batch in std::mem::take(&mut self.0) {
             match batch.state {
@@ -354,7 +351,7 @@ impl Queue {
         }
     }
 
-    /// Takes out what is due.
+    /// Removes the batches that have timed out, and passes them to `expired`.
     pub fn expire(&mut self, is_due: impl Fn(&Batch) -> bool, mut expired: impl FnMut(Batch)) {
         if !self.0.iter().any(&is_due) {
             return;

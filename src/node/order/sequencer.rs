@@ -1,26 +1,23 @@
-//! The Raft core's part: batches into entries, entries and reads into deliveries, in one order.
+//! The sequencer: turns batches into entries, and entries and reads into deliveries, in one order.
 //!
-//! What this node's cores hand over stands in one queue until it is answered. A node that leads
-//! takes batches from it into entries, with those that other nodes sent it; one that does not sends
-//! them to the leader, in one call at a time. Either way a batch is answered where it was taken,
-//! when its place in the log is applied there.
+//! The batches that this node's cores submit stay in one queue until they have an outcome. A leader builds entries from
+//! that queue and from forwarded batches. A follower forwards its batches to the leader, one call at a time. Either
+//! way, the node that accepted a batch replies when it applies the batch's entry.
 //!
-//! An entry holds everything that came since the last one. Few are in flight (`group_commit.rs`), so that load makes
-//! entries larger and not more.
+//! An entry holds everything that arrived since the last one. Few are in flight (`group_commit.rs`), so load makes
+//! entries larger rather than more numerous.
 //!
 //! Invariants
 //! - Batches of this node enter the log in the order of the queue: an entry is proposed only after
 //!   the previous one was appended, and no batch is sent while the fate of an earlier one is in doubt.
-//! - A batch whose fate is not known is sent again only once it cannot be in the log any more: an
-//!   entry of a later term than its own was applied, and it was not met before.
-//! - Reads stand in the queue behind the writes of their connection. They run when they are at its
-//!   front and a read index for them was applied, or right before a batch behind them: that one
-//!   entered the log after the reads came, so what it is applied to is no older than they ask.
-//!   Reads behind a proxied batch use a read index that was requested after its answer.
-//! - Moments are on the steady clock: waiting goes on where somebody sets the time. An entry's stamp
-//!   is Unix time.
+//! - A batch in doubt is sent again only once it cannot be in the log: an entry of a later term has been applied, and
+//!   the batch did not appear before it.
+//! - Reads queue after the writes of their connection. They run once they are at the front and their read index is
+//!   applied, or right before a later batch: that batch entered the log after the reads arrived, so the state is recent
+//!   enough. Reads after a proxied batch use a read index that was requested after its response.
+//! - Timeouts use the steady clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
-//! Not done here: what goes from node to node (`forward` keeps the books, `rpc` makes the calls).
+//! Not done here: exchanges between nodes (`forward` tracks their state, `rpc` makes the calls).
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -68,52 +65,52 @@ pub struct Sequencer {
 
 pub struct State {
     pub node: u64,
-    /// What this node's cores handed over and what is not answered, in order.
+    /// This node's pending batches, in order.
     pub queue: Queue,
-    /// What other nodes sent, for the next entry.
+    /// Batches from other nodes, for the next entry.
     pub forwarded: VecDeque<ForwardedBatch>,
-    /// They go before this node's own into the next entry, where not both find room.
+    /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
     pub forwarded_first: bool,
     /// Entries proposed here, in order.
     pub proposals: VecDeque<Proposal>,
-    /// The call to the leader under way, or about to be made.
+    /// The forward call that is in flight or ready to be sent.
     pub forward: ForwardState,
     pub proxying: Option<Proxying>,
-    /// The round for a read index under way, and when it began.
+    /// The number and start time of the read index round in flight.
     pub read_round: Option<(u64, u64)>,
-    /// What is delivered is no older than the first; than the second once this index is.
+    /// `(fresh_as_of_ms, pending_ms, pending_read_index)`: the delivered state is current as of the first time, and as
+    /// of the second once the index is delivered.
     pub freshness: (u64, u64, u64),
-    /// After a refusal, by the leader or the group, and after a failed round, when to try again.
+    /// When to retry after a rejected batch. `round_after_ms` is the same for a failed read index round.
     pub send_after_ms: u64,
     pub round_after_ms: u64,
-    /// When the last turn was.
+    /// The time of the last poll.
     pub polled_ms: u64,
-    /// The write of the entry in flight has ended, and the next may follow while this one is
-    /// replicated and applied.
+    /// The entry in flight is written locally, so the next may be proposed while it is replicated and applied.
     pub is_write_done: bool,
     pub group_commit: GroupCommit,
-    /// Entries to a distant quorum are pipelined, which goes by the clock.
+    /// Whether to pipeline entries to a distant quorum. Off in tests, because it depends on timing.
     pub pipelines: bool,
     /// The log's last index when the latest entry was proposed, while entries are pipelined.
     pub proposed_after: u64,
     /// The next entry waits for more commands until then.
     pub collects_until: Option<Instant>,
-    /// Something happened since [`Sequencer::propose`] last looked.
+    /// The state has changed since the last [`Sequencer::propose`].
     pub needs_poll: bool,
     pub raft_status: RaftStatus,
-    /// When it was last looked at; 0: it is to be looked at anew.
+    /// When `raft_status` was last refreshed; 0 forces a refresh.
     pub status_polled_ms: u64,
     pub next_tag: u64,
     pub next_number: u64,
     pub next_delivery: u64,
-    /// Place of the last entry delivered.
+    /// Log position of the last entry delivered.
     pub position: Position,
-    /// Index of the last entry of which nothing is to be delivered by itself, and when it was met.
+    /// The index of the last applied fragment of a large entry. `fragment_ms` is when it was applied.
     pub(super) fragment_index: u64,
     pub fragment_ms: u64,
-    /// When timeouts were last looked at.
+    /// When timeouts were last checked.
     pub ticked_ms: u64,
-    /// When the leader was last asked whether it runs a long script, and until when its yes holds.
+    /// When the leader was last asked whether it runs a long script, and until when it counts as busy.
     pub leader_polled_ms: u64,
     pub leader_busy_until_ms: u64,
     pub rng: Rng,
@@ -121,20 +118,18 @@ pub struct State {
     pub outgoing: VecDeque<Outgoing>,
     /// Batches that were applied and whose replies wait for every voter, with their entries.
     awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
-    /// The digest that the next entry is to ask for.
+    /// The slice whose digest the next entry requests.
     pub digest_due: Option<OrderSlice>,
     /// Index of the last entry that had batches.
     written_index: u64,
-    /// How full the memory is, and what may make room.
     pub eviction: Eviction,
-    /// Why this node cannot serve what needs its log or its state to be up to date.
+    /// Set while this node cannot serve requests that need a current log or state.
     pub degraded: Option<Unavailable>,
     /// No leader can be elected, because a voter withholds its vote after a machine crash.
     pub(super) are_votes_withheld: bool,
     /// Until then, entries without a client's write are not synced.
     pub(super) unsynced_until_ms: u64,
     pub(super) leader_clock: LeaderClock,
-    /// Batches sent to a leader; batches of other nodes that were proposed.
     pub counts: SequencerCounts,
     pub(super) gate: Gate,
 }
@@ -146,16 +141,15 @@ pub struct Proposal {
     pub responders: Vec<Rc<ForwardResponder>>,
 }
 
-/// What leaves the sequencer.
+/// The sequencer's output.
 pub enum Outgoing {
     /// To the shards that need it.
     Deliver(Arc<Delivery>),
     /// To the core that the batch came from.
     Refuse(Arc<BatchOrigin>, Unavailable),
-    /// To the core that the batch came from: its replies may leave, or whether every voter has it
-    /// is not known.
+    /// To the batch's core: send the held replies. The flag is false if some voter has not acknowledged.
     Release(Arc<BatchOrigin>, bool),
-    /// To the core that the batch came from: the leader has answered it.
+    /// To the batch's core: the leader's replies to a proxied batch.
     Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
 }
 
@@ -170,8 +164,7 @@ pub(super) fn push_outcome(outgoing: &mut VecDeque<Outgoing>, outcome: Outgoing)
 }
 
 impl Sequencer {
-    /// `node` is this node's id; `parker` the Raft core's: it is woken when something is to be
-    /// sent.
+    /// `node` is this node's id. `parker` wakes the Raft core when there is output.
     pub fn new(node: u64, parker: Parker) -> Self {
         Sequencer {
             state: RefCell::new(State::new(node)),
@@ -180,19 +173,18 @@ impl Sequencer {
         }
     }
 
-    /// Takes a core's batch. [`Sequencer::propose`] sends on what was taken.
+    /// Queues a core's batch for the next [`Sequencer::propose`].
     pub fn submit(&self, submission: Submission) {
         let now_ms = clock::monotonic_ms();
         self.state.borrow_mut().submit(submission, now_ms);
     }
 
-    /// Proposes what waits, as far as entries may be in flight, or prepares a call to the leader.
-    /// Answers whether it proposed.
+    /// Proposes the waiting batches, up to the limit of entries in flight, or prepares a call to the leader. Returns
+    /// whether it proposed.
     pub fn propose(&self, group: &impl Proposer, now_ms: u64) -> bool {
         self.state.borrow_mut().poll(group, now_ms)
     }
 
-    /// A write of the log has ended.
     pub fn on_log_write_done(&self) {
         let mut state = self.state.borrow_mut();
         state.group_commit.written(Instant::now());
@@ -208,8 +200,7 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// The log was applied up to here, which is within what takes several entries: what comes with the last
-    /// of them is on its way.
+    /// Records that a fragment of a large entry was applied. The payload is delivered with the last fragment.
     pub fn on_fragment(&self, position: Position) {
         self.state
             .borrow_mut()
@@ -217,13 +208,13 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// An entry without commands took this index.
+    /// Advances past an entry without commands.
     pub fn skipped(&self, position: Position) {
         self.state.borrow_mut().skipped(position);
         self.parker.notify();
     }
 
-    /// A step of a split took this index. The shards run the internal command that stands for it.
+    /// Applies a split or fork entry, by delivering the equivalent internal command to the shards.
     pub fn split(&self, position: Position, split: &Split) {
         let (mut command, slot) = (Vec::new(), split.group.to_string());
         let epoch = split.epoch.map(|epoch| epoch.to_string());
@@ -248,7 +239,7 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Has every shard capture its keyspace as it is at this position.
+    /// Makes every shard capture its keyspace at the current position.
     pub fn capture(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
         state.deliver(None, Bytes::new(), Vec::new());
@@ -261,9 +252,8 @@ impl Sequencer {
         self.parker.notify();
     }
 
-    /// Has every shard replace its keyspace by its part of a checkpoint of the state at `position`.
-    /// What is committed from here on stands behind it. A batch that was sent may be in the part
-    /// of the log that is not met here: its outcome is uncertain.
+    /// Makes every shard replace its keyspace with its part of the checkpoint at `position`. Later commits are
+    /// delivered after it. A batch in flight may be among the skipped entries, so its outcome is uncertain.
     pub fn replace(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
         if group_of(position.term) != group_of(state.position.term) {
@@ -288,16 +278,14 @@ impl Sequencer {
         std::mem::take(&mut self.state.borrow_mut().awaiting_all_voters)
     }
 
-    /// Lets the replies of a batch leave; where it is not `is_acked` whether every voter has it, with
-    /// an error that says so.
+    /// Releases a batch's held replies. Unless `is_acked` by all voters, its writes get an error instead.
     pub fn release(&self, local: Arc<BatchOrigin>, is_acked: bool) {
         let released = Outgoing::Release(local, is_acked);
         push_outcome(&mut self.state.borrow_mut().outgoing, released);
         self.parker.notify();
     }
 
-    /// Has the next entry ask for the digest of a slice; where none is proposed soon, one is made
-    /// for that.
+    /// Requests the digest of `slice` in the next entry, which is proposed even without batches.
     pub fn request_digest(&self, slice: OrderSlice) {
         let mut state = self.state.borrow_mut();
         state.digest_due = Some(slice);
@@ -311,18 +299,18 @@ impl Sequencer {
         self.state.borrow().written_index
     }
 
-    /// Whether the main task keeps up with what is to be sent.
+    /// Whether the output queue is below its bound.
     pub fn has_capacity(&self) -> bool {
         self.state.borrow().outgoing.len() < DELIVERIES_WAITING_MAX
     }
 
-    /// The group will not commit a proposal, or cannot tell.
+    /// Handles a proposal that was rejected or whose outcome is unknown.
     pub fn failed(&self, tag: u64, reason: &Unavailable) {
         self.state.borrow_mut().failed(tag, reason);
         self.parker.notify();
     }
 
-    /// Answers what has waited for too long, or in vain: `degraded` says why. About ten times a second.
+    /// Records the degraded state and fails the batches that have timed out. Called about ten times a second.
     pub fn check_timeouts(&self, degraded: Option<Unavailable>, are_votes_withheld: bool) {
         let mut state = self.state.borrow_mut();
         (state.degraded, state.are_votes_withheld) = (degraded, are_votes_withheld);
@@ -342,18 +330,17 @@ impl Sequencer {
         !state.outgoing.is_empty() || state.needs_poll || state.is_commit_delay_over()
     }
 
-    /// Whether a proposal is on its way.
+    /// Whether a proposal is in flight.
     pub fn is_proposing(&self) -> bool {
         !self.state.borrow().proposals.is_empty()
     }
 
-    /// Place of the last entry delivered.
+    /// Log position of the last entry delivered.
     pub fn position(&self) -> Position {
         self.state.borrow().position
     }
 
-    /// How this node stood when it was last looked at, and the moment that what it has delivered is
-    /// no older than; 0 where there was none.
+    /// The last polled Raft status, and the time as of which the delivered state is current (0 if unknown).
     pub fn raft_status(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
         (state.raft_status, state.freshness.0)
@@ -363,7 +350,7 @@ impl Sequencer {
         self.state.borrow().counts
     }
 
-    /// Begins behind a checkpoint.
+    /// Starts after the checkpoint at `position`.
     pub fn start_at(&self, position: Position) {
         let mut state = self.state.borrow_mut();
         state.position = position;
@@ -396,7 +383,7 @@ impl State {
             raft_status: RaftStatus::default(),
             status_polled_ms: 0,
             next_tag: 0,
-            // Far from where any other start began, whatever the clock says.
+            // A random start avoids the numbers of earlier runs without relying on the clock.
             next_number: rand::random::<u64>() >> 1,
             next_delivery: 1,
             position: Position::default(),
@@ -419,7 +406,7 @@ impl State {
         }
     }
 
-    /// For tests, whose pauses would look like distance.
+    /// For tests, whose pauses would look like network latency.
     #[cfg(test)]
     pub fn unpipelined(node: u64) -> Self {
         State {
@@ -501,7 +488,7 @@ impl State {
         self.collects_until = None;
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
-            // What is not in the log's queue yet can be refused for certain.
+            // Keep batches out of the log's queue, so that their rejection is certain.
             false
         } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
@@ -538,7 +525,7 @@ impl State {
                     parts.push(Part::new(commands, local));
                 }
             }
-            // What cannot be read is handed on whole: the shards refuse it and say so.
+            // Deliver a malformed entry unchanged: the shards reject it and report the fault.
             None => parts.push(Part::new(0..payload.len(), None)),
         }
         if let Some(tag) = tag
@@ -575,7 +562,7 @@ impl State {
         self.deliver_reads();
     }
 
-    /// The log goes on as that of a new group. A read index of the old one says nothing about it.
+    /// The log continues as a new group's, for which the old group's read indexes are meaningless.
     fn leave_group(&mut self) {
         (self.read_round, self.freshness) = (None, (0, 0, u64::MAX));
         self.queue.restart_reads();
@@ -596,7 +583,7 @@ impl State {
         self.proposals.remove(index)
     }
 
-    /// Entries up to `position` will not be met: what was sent may be among them.
+    /// Skips the entries up to `position`. Batches in flight may be among them, and fail as uncertain.
     pub fn skip_to(&mut self, position: Position) {
         self.position = position;
         let outgoing = &mut self.outgoing;
@@ -606,7 +593,7 @@ impl State {
         });
     }
 
-    /// What is lost since before `term` is not in the log: it may be sent again.
+    /// Requeues the batches in doubt from before `term`, which cannot be in the log.
     pub fn resolve_in_doubt(&mut self, term: u64) {
         if self.queue.resolve_in_doubt(term) {
             self.needs_poll = true;
@@ -620,7 +607,7 @@ impl State {
         self.counts.failed += 1;
         self.needs_poll = true;
         self.status_polled_ms = 0;
-        // Alone, nobody else can tell how it ended.
+        // A standalone node has no other leader that could resolve the doubt.
         let is_standalone =
             self.raft_status.role == RaftRole::Standalone && *reason == Unavailable::Uncertain;
         let stopped =
@@ -638,7 +625,7 @@ impl State {
             }
         }
         self.resolve_in_doubt(self.position.term);
-        // Where another leads by now it is asked at once.
+        // Back off only if this node still leads. A new leader is tried at once.
         if reason.is_refusal() && self.raft_status.leads() && self.raft_status.term == proposal.term
         {
             self.send_after_ms = self.polled_ms + FORWARD_RETRY_MS;
@@ -673,7 +660,8 @@ impl State {
         }
     }
 
-    /// `position` is the entry's; reads alone have none and the leader's present time.
+    /// Queues a delivery for the entry at `position`. A read-only delivery has none, and uses the leader's current
+    /// time.
     pub(super) fn deliver(&mut self, position: Option<Position>, payload: Bytes, parts: Vec<Part>) {
         let (now_ms, seed) = match position {
             Some(position) => {

@@ -21,14 +21,14 @@ use super::sequencer::{Outgoing, State};
 
 const NODES: usize = 3;
 
-/// Every so many worlds have large batches.
+/// One in this many seeds uses large batches.
 const LARGE_EVERY: u64 = 25;
 
-/// What a node's group takes, and how the node believes to stand.
+/// A fake Raft group: the node's status as it sees it, and the accepted proposals.
 struct Group {
     raft_status: Cell<RaftStatus>,
     accepted: RefCell<Vec<(u64, Bytes)>>,
-    /// It hands the lead over, or tries to: nothing is taken.
+    /// A leadership transfer is in progress, so proposals are rejected.
     is_transferring: Cell<bool>,
 }
 
@@ -42,7 +42,7 @@ impl Proposer for Group {
     }
 
     fn propose(&self, term: u64, tag: u64, payload: Bytes, _sync: bool) -> Result<(), Unavailable> {
-        // Logged in that term, or not at all: the node may not have looked since it heard of another.
+        // An entry is logged in `term` or not at all: the sequencer's status may be stale.
         if self.is_transferring.get() || term != self.raft_status.get().term {
             return Err(Unavailable::NoLeader);
         }
@@ -62,31 +62,31 @@ struct Proposal {
 struct Node {
     state: State,
     group: Group,
-    /// Entries of the log that it has applied.
+    /// The number of applied log entries.
     applied: usize,
-    /// Own entries that were overtaken by another leader and that it has not heard of.
+    /// Tags of proposals that a new leader has superseded, which this node does not know yet.
     superseded: Vec<u64>,
 }
 
-/// A call on its way to a leader, or its answer on its way back.
+/// A forward request in flight, or its response.
 enum Call {
     Request(usize, usize, ForwardCall),
     Response(usize, u64, oneshot::Receiver<Result<(), Unavailable>>),
 }
 
-/// What was handed over as number `origin` of a node.
+/// A submitted batch, identified by its `origin`.
 struct Submitted {
     node: usize,
     reads: bool,
-    /// Committed entries when it was handed over.
+    /// The length of the committed log at submission.
     committed: usize,
-    /// How it was answered: applied or read at this many entries, or refused.
+    /// The log index at which the batch ran, or its error.
     outcome: Option<Result<usize, Unavailable>>,
 }
 
 struct World {
     rng: Rng,
-    /// Some batches are so large that an entry takes a few only.
+    /// Some batches are so large that only a few fit into an entry.
     is_large: bool,
     now_ms: u64,
     log: Vec<Proposal>,
@@ -133,7 +133,7 @@ impl World {
         (self.rng.number() % bound as u64) as usize
     }
 
-    /// Another node leads. It has some of what the last one had not committed.
+    /// Elects a random leader, which keeps a random prefix of the uncommitted entries.
     fn elect(&mut self) {
         let survivors = self.random_below(self.uncommitted.len() + 1);
         for (position, entry) in std::mem::take(&mut self.uncommitted)
@@ -161,7 +161,7 @@ impl World {
             payload: Bytes::new(),
         });
         for node in 0..NODES {
-            // The others hear of it sooner or later.
+            // The followers learn of the election now or later.
             if node == self.leader || self.random_below(2) == 0 {
                 self.learn_leader(node);
             }
@@ -214,7 +214,7 @@ impl World {
         self.nodes[node].state.submit(submission, self.now_ms);
     }
 
-    /// One node's turn.
+    /// Polls one node's sequencer.
     fn poll(&mut self, node_index: usize) {
         let node = &mut self.nodes[node_index];
         node.state.poll(&node.group, self.now_ms);
@@ -227,7 +227,7 @@ impl World {
                     payload,
                 });
             } else {
-                // It does not lead any more: its group refuses, or logs what will be overtaken.
+                // The node is deposed, so its proposal will be superseded.
                 node.superseded.push(tag);
             }
         }
@@ -241,7 +241,7 @@ impl World {
         self.collect(node_index);
     }
 
-    /// Takes note of what a node has answered.
+    /// Records the outcomes that a node has produced.
     fn collect(&mut self, node_index: usize) {
         let mut applied_now = Vec::new();
         for outgoing in self.nodes[node_index].state.outgoing.drain(..) {
@@ -380,7 +380,7 @@ impl World {
         }
     }
 
-    /// Lets everything come to its end, with a leader that stays.
+    /// Runs with a stable leader until every batch has an outcome.
     fn drain(&mut self) {
         self.elect();
         for node in 0..NODES {
@@ -438,7 +438,7 @@ impl World {
                     );
                     before[submitted.node] = *index;
                     if submitted.reads {
-                        // A batch behind it may have let it run at the place before its own.
+                        // A read may run just before the entry of a later batch.
                         assert!(
                             index + 1 >= submitted.committed,
                             "{origin} read what was old"

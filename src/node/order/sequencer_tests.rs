@@ -22,7 +22,7 @@ use super::proxy::{ProxyOutcome, ProxyReplies, Proxying};
 use super::queue::RunTarget;
 use super::sequencer::{Outgoing, Sequencer, State};
 
-/// A group that takes everything, and what it took.
+/// A group that accepts and records every proposal.
 #[derive(Default)]
 struct FakeGroup(RefCell<Vec<(u64, Bytes)>>);
 
@@ -50,7 +50,7 @@ impl Proposer for FakeGroup {
     }
 }
 
-/// What batch `number` writes: one in eight does, the others only read.
+/// The commands of batch `number`. One batch in eight writes; the others only read.
 fn written(number: usize) -> Vec<u8> {
     if number.is_multiple_of(8) {
         vec![number as u8]
@@ -75,8 +75,8 @@ fn batch(number: usize) -> Submission {
     }
 }
 
-/// What a restart reads of an entry is what its proposer handed over, however many batches
-/// piled up behind a disk that stood still; and each batch is answered in its place.
+/// However many batches queue up during a disk stall, the entries decode to what was submitted, and the batches are
+/// delivered in order.
 #[test]
 fn entries_read_back_however_many_batches_wait() {
     for batches in [1, 2, 3, ENTRY_PARTS_MAX, 70_000] {
@@ -116,8 +116,8 @@ fn entries_read_back_however_many_batches_wait() {
     }
 }
 
-/// A checkpoint of another node may hold a batch that was sent: it is neither sent again nor said
-/// to have failed. What was not sent goes on.
+/// An installed checkpoint may contain a batch in flight, so that batch is neither resent nor rejected. Unsent batches
+/// proceed.
 #[test]
 fn checkpoint_install_makes_batches_in_flight_uncertain() {
     let (mut state, group) = (State::unpipelined(7), FakeGroup::default());
@@ -128,7 +128,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     }
     state.set_raft_status(raft_status);
     assert!(state.propose(&group));
-    // The lead was lost, and with it what was known of the first two.
+    // Leadership is lost, and the outcome of the first two batches with it.
     let (tag, _) = group.0.take()[0];
     for number in [16, 3] {
         state.submit(batch(number), 1);
@@ -160,8 +160,7 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
     );
 }
 
-/// A leader that hangs answers no call; its successor is asked at once, and what the hung one may
-/// have logged is known by its successor's first entry.
+/// Reads go to the new leader at once. Its first entry shows whether the hung leader logged the batch.
 #[test]
 fn new_term_abandons_calls_to_a_hung_leader() {
     let mut state = State::unpipelined(7);
@@ -176,7 +175,7 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     state.submit(batch(1), 1);
     let old_round = state.start_read_round(1).unwrap();
     state.set_raft_status(follower(2, 9));
-    // Not yet: it may be in the log.
+    // The batch is not resent yet: it may be in the log.
     state.prepare_forward(2);
     assert!(state.take_forward().is_none());
     assert!(
@@ -193,7 +192,7 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     let resent = state.take_forward().unwrap();
     assert_eq!((resent.leader, resent.term), (9, 2));
     assert_eq!(entry::parts(&resent.batches).unwrap().len(), 1);
-    // What the hung one says late changes nothing.
+    // Late responses from the hung leader are ignored.
     state.on_forward_done(hung.call, &ForwardOutcome::Unknown, 4);
     state.on_read_round_done(old_round, Some(1), 4);
     state.prepare_forward(100);
@@ -248,12 +247,12 @@ fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
     assert!(state.take_forward().is_some(), "the next write is sent");
 }
 
-/// Node 7's own batches, and those of node 8, its follower.
+/// Node ids of the leader and its follower.
 const LEADER_ID: u64 = 7;
 const FOLLOWER_ID: u64 = 8;
 
-/// A leader whose clients, and those of a follower, write batches of so many bytes, each the next as
-/// soon as the last was taken: `waiting` of them at a time.
+/// Builds `entries` entries under constant load, and returns their parts. `own` and `other` give the batch size and
+/// queue depth of the leader and of the follower.
 fn lead_under_load(
     own: (usize, usize),
     other: (usize, usize),
@@ -316,8 +315,7 @@ fn lead_under_load(
 /// The node of a part, and its bytes.
 type PartSize = (u64, usize);
 
-/// Clients of the leader and of its followers do not keep each other waiting, whatever they write:
-/// within any two entries both come to their turn. An entry larger than its bound holds one batch.
+/// Any two consecutive entries have batches of both nodes. An entry over the size limit holds one batch.
 #[test]
 fn local_and_forwarded_batches_do_not_starve_each_other() {
     const SOFT: usize = ENTRY_BYTES_SOFT;
@@ -346,12 +344,12 @@ fn local_and_forwarded_batches_do_not_starve_each_other() {
             assert!(is_fair, "{own:?} {other:?}: node {node} waits");
         }
     }
-    // What the leader's own leave of their half is the others'.
+    // Forwarded batches may use what local ones leave of their half.
     let built = lead_under_load((8, 1), (100 << 10, 20), 12);
     assert!(built.iter().all(|parts| parts.len() == 11), "{built:?}");
 }
 
-/// A batch of one write and one read, for connection `client`.
+/// A batch of `SET`, `BLPOP` and `GET` for connection `client`.
 fn commands(client: u64) -> Submission {
     let caller = |seq, read| Caller {
         client,
@@ -500,7 +498,7 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
     }
 }
 
-/// A node without room has the leader serve its clients, in their order, and refuses what only it could.
+/// Replies keep their order, and blocking commands are rejected.
 #[test]
 fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     let mut state = State::unpipelined(7);
@@ -518,7 +516,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     state.submit(commands(3), 3);
     state.prepare_forward(3);
 
-    // There it is one batch, without the command that waits.
+    // The leader gets one batch, without the blocking commands.
     let mut response = leader.submit_proxied(call.request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
     assert_eq!((local.origin, local.callers.len()), (REMOTE_ORIGIN, 4));
@@ -539,7 +537,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     let answered: Vec<(u64, Vec<u8>)> = answered.collect();
     assert_eq!(answered, [(1, b"0-1".to_vec()), (2, b"2-3".to_vec())]);
 
-    // What was refused goes again; what may have been done does not.
+    // A rejected call is retried; one with an unknown outcome is not.
     for end in [ProxyOutcome::Refused, ProxyOutcome::Unknown] {
         state.prepare_forward(1000);
         let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
@@ -552,7 +550,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert_eq!(local.callers[0].client, 3);
     assert!(state.queue.is_empty() && state.proxying.is_none());
 
-    // One that leads no more has its own guests served by another.
+    // A deposed leader passes its proxied requests on to the new one.
     let mut response = leader.submit_proxied(call.request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
     let proxy_replies = ProxyReplies {
@@ -566,7 +564,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert!(response[8..].starts_with(b"\x01\0\0\0+"));
     assert!(response.ends_with(b"in memory\r\n"));
 
-    // What is cut, or may wait, is not taken.
+    // Truncated requests are rejected.
     for len in 0..call.request.len() {
         assert!(leader.submit_proxied(call.request.slice(..len)).is_none());
     }

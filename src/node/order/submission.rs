@@ -1,4 +1,4 @@
-//! What a core hands the sequencer.
+//! The unit in which a core submits commands to the sequencer.
 
 use crate::client::INTERNAL_CLIENT;
 use crate::resp::Protocol;
@@ -6,21 +6,20 @@ use crate::shard::{BatchOrigin, Caller, Plan, Routing};
 
 use super::entry::HEAD_BYTES;
 
-/// What one core hands the sequencer in one turn.
+/// One core's commands from one iteration.
 #[derive(Default)]
 pub struct Submission {
-    /// Room for the entry's head (`entry::HEAD_BYTES`), then the writes; empty when there are
-    /// none.
+    /// Space for the entry's header (`entry::HEAD_BYTES`), then the writes. Empty if there are none.
     pub commands: Vec<u8>,
     pub local: BatchOrigin,
     /// Whether the writes must be on disk before they are acknowledged.
     pub sync: bool,
-    /// Reads that stand behind no write of their connection: they run at the present position.
+    /// Only reads that follow no write of their connection. They run at the current log position.
     pub is_immediate: bool,
 }
 
 impl Submission {
-    /// Routes its commands to the shards, so that the Raft core need not.
+    /// Routes the commands to the shards, so that the Raft core need not.
     pub fn plan(&mut self, routing: Routing) {
         if routing.layout.shards > 1 {
             let commands = self.commands.get(HEAD_BYTES..).unwrap_or_default();
@@ -28,19 +27,19 @@ impl Submission {
         }
     }
 
-    /// Whether all its writes are the node's own, such as expiry.
+    /// Whether all writes are internal, such as expiry.
     pub fn is_internal(&self) -> bool {
         let mut callers = self.local.callers.iter();
         callers.all(|caller| caller.read || caller.client == INTERNAL_CLIENT)
     }
 
-    /// Bytes that it holds.
+    /// The size of the writes and reads.
     pub fn bytes(&self) -> usize {
         self.commands.len() + self.local.reads.len()
     }
 }
 
-/// A write of the node itself, on `core`.
+/// The caller for an internal write on `core`, which gets no reply.
 pub fn internal_caller(core: usize) -> Caller {
     Caller {
         client: INTERNAL_CLIENT,

@@ -10,11 +10,11 @@ use crate::node::raft_status::RaftRole;
 use super::queue::{Batch, BatchState};
 use super::sequencer::{Outgoing, State, push_outcome};
 
-/// A gap between two ticks that no ordinary turn causes, in ms.
+/// A gap between two ticks that is too long for an ordinary iteration.
 const PREEMPTED_MS: u64 = 1000;
 
 impl State {
-    /// Nothing can be written here any more: what waits is refused, what was sent is uncertain.
+    /// Fails every queued batch: unsent ones with `reason`, sent ones as uncertain.
     pub fn refuse_all(&mut self, reason: &Unavailable) {
         while let Some(batch) = self.queue.pop() {
             let reason = match batch.state {
@@ -39,7 +39,7 @@ impl State {
         }
     }
 
-    /// The leader, if a request has waited so long that it is to be asked whether it runs a script.
+    /// Returns the leader once a request has waited long enough to check whether a script delays it.
     pub fn leader_to_poll(&mut self, now_ms: u64) -> Option<u64> {
         let RaftRole::Follower { leader } = self.raft_status.role else {
             return None;
@@ -51,7 +51,7 @@ impl State {
     }
 
     pub fn check_timeouts(&mut self, now_ms: u64) {
-        // Looked at, at least this often: times to try again may have come.
+        // Poll at least once per tick, because a backoff may have ended.
         self.needs_poll |= !self.queue.is_empty() || !self.forwarded.is_empty();
         self.abandon_deposed_proxy(now_ms);
         if self.raft_status.role == RaftRole::Standalone && self.degraded.is_none() {
@@ -63,12 +63,12 @@ impl State {
             Some(_) if self.must_proxy() => BATCH_TIMEOUT_MS,
             Some(_) => DEGRADED_TIMEOUT_MS,
         };
-        // Without room the log does not tell how it ended.
+        // With a full disk, the log will not report the outcome.
         let sent_timeout_ms = match &self.degraded {
             Some(Unavailable::DiskFull(_)) => DEGRADED_TIMEOUT_MS,
             _ => BATCH_TIMEOUT_MS,
         };
-        // What is large takes its time, and so does what stands behind it.
+        // A large batch needs extra time, and so do those queued after it.
         let transfer_ms = match self.raft_status.role {
             RaftRole::Leaderless | RaftRole::Down => 0,
             _ => self.queue.largest_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
@@ -80,7 +80,7 @@ impl State {
                 BatchState::Proxied { .. } => BATCH_TIMEOUT_MS,
                 _ => sent_timeout_ms,
             };
-            // A lost batch may never be in the log, and blocks the queue: others' large writes must not
+            // A batch in doubt may never be in the log, and blocks the queue, so other nodes' large writes must not
             // extend its timeout.
             let since_ms = match batch.state {
                 BatchState::InDoubt { .. } => {
@@ -101,7 +101,7 @@ impl State {
                 true => degraded.clone().unwrap_or_else(|| no_leader.clone()),
                 false => Unavailable::Uncertain,
             };
-            // Behind deliveries that take their time it would be late.
+            // Queue the error first, so that slow deliveries do not delay it.
             outgoing.push_front(Outgoing::Refuse(batch.local, reason));
         });
         self.drop_orphaned_proxy_call();

@@ -62,15 +62,15 @@ impl Backlog {
         })
     }
 
-    /// Whether it is neither full nor closed.
+    /// Whether the backlog is neither full nor closed.
     pub fn has_capacity(&self) -> bool {
         self.0.bytes.load(SeqCst) < APPLY_BACKLOG_BYTES_MAX && !self.0.is_closed.load(SeqCst)
     }
 
-    /// Waits until it is not full. For one task at a time.
+    /// Waits until the backlog is not full. Only one task may wait at a time.
     ///
     /// # Errors
-    /// It was closed.
+    /// If the backlog was closed.
     pub async fn wait_for_capacity(&self) -> io::Result<()> {
         rt::cross_thread(poll_fn(|context| {
             self.0.waker.register(context.waker());

@@ -1,9 +1,9 @@
-//! What a node has to say to the catalog, where it leads.
+//! The catalog changes that a node proposes on its own initiative.
 //!
-//! The leader begins the catalog, and raises the cluster's version once every member speaks a higher
-//! one: while that may be, it asks them. What its own file says of settings that all nodes share goes
-//! with the beginning. From then on such lines count at the start of a node that is alone, as in
-//! Redis; in a cluster a node only says where they differ. The same holds for users.
+//! The leader initializes the catalog with the cluster-wide settings and users from its configuration. While a newer
+//! cluster version is possible, it polls the members, and raises the version once all support it. After initialization,
+//! a standalone node applies its configuration at each start, as Redis does; a cluster member only warns about
+//! differences.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -24,33 +24,33 @@ use crate::slot::SlotRange;
 
 use super::Raft;
 
-/// The Raft core's part of the catalog.
+/// The Raft core's state for proposing catalog changes.
 pub struct CatalogProposer {
     directory: PathBuf,
-    /// What the node's file says of settings that all nodes share, until it has had its say.
+    /// The cluster-wide settings in this node's configuration, until they are applied or discarded.
     settings: RefCell<Vec<(String, String)>>,
-    /// What they say of users, likewise.
+    /// The users in this node's configuration, until they are applied or discarded.
     users: RefCell<Option<ConfiguredUsers>>,
-    /// The same, until the default user has been given back its rights, where that is asked for.
+    /// With `reset-default-user`: the configured users, until the default user is restored.
     reset: RefCell<Option<ConfiguredUsers>>,
-    /// The number of groups that a new cluster begins with.
+    /// The number of groups that a new cluster starts with.
     groups: u16,
-    /// What the cluster speaks, as far as this core knows.
+    /// The cluster version, as far as this core knows.
     version: Cell<u16>,
-    /// The same, while [`save_version`] runs.
+    /// The version that [`save_version`] has yet to persist.
     unsaved: Rc<Cell<Option<u16>>>,
-    /// When the other members were last asked what they speak.
+    /// When the members were last polled for their supported versions.
     polled_ms: Cell<u64>,
-    /// The lowest version that all members speak, as they have just said; the first version if one did
-    /// not answer.
+    /// The result of the last poll: the newest version that all members support, or the first version if one did not
+    /// respond.
     common_version: Rc<Cell<Option<u16>>>,
-    /// When this node's last change was proposed, until the catalog is another.
+    /// When this node last proposed a change. Cleared when the catalog changes.
     proposed_ms: Cell<Option<u64>>,
 }
 
 impl CatalogProposer {
     /// # Errors
-    /// What the settings say of users is wrong.
+    /// If the configured users are invalid.
     pub fn new(config: &Config) -> Result<CatalogProposer, Fatal> {
         let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
         Ok(CatalogProposer {
@@ -72,7 +72,7 @@ impl CatalogProposer {
         self.version.get()
     }
 
-    /// Lines that the catalog contradicts.
+    /// The configured settings that differ from the catalog's.
     fn differing_settings(&self, catalog: &Catalog) -> Vec<(String, String)> {
         let matches_catalog = |(name, text): &(String, String)| catalog.has_setting(name, text);
         let settings = self.settings.borrow();
@@ -83,13 +83,13 @@ impl CatalogProposer {
             .collect()
     }
 
-    /// What the settings ask for of users, and the catalog has not got.
+    /// The change that would apply the configured users, if they differ from the catalog's.
     fn users_change(&self, catalog: &Catalog) -> Option<Change> {
         let users = self.users.borrow();
         users.as_ref().and_then(|users| users.difference(catalog))
     }
 
-    /// What gives the default user back its rights, once.
+    /// The change that restores the default user's permissions, until it has taken effect.
     fn default_user_reset(&self, catalog: &Catalog) -> Option<Change> {
         let mut pending = self.reset.borrow_mut();
         let change = pending.as_ref()?.reset(catalog);
@@ -102,13 +102,12 @@ impl CatalogProposer {
         change
     }
 
-    /// Whether the settings have not had their say.
+    /// Whether the configuration has yet to be applied or discarded.
     fn has_pending_config(&self) -> bool {
         !self.settings.borrow().is_empty() || self.users.borrow().is_some()
     }
 
-    /// What is to be written, where this node leads and all members speak `supported`, as far as that
-    /// is known.
+    /// The change that this node should propose as the leader. `supported` is the members' common version, if known.
     fn change(
         &self,
         catalog: &Catalog,
@@ -132,7 +131,7 @@ impl CatalogProposer {
             .rows
             .extend(users.into_iter().flat_map(|users| users.rows));
         if initializes && self.groups > 1 && !is_standalone {
-            // Only a cluster that begins at this version can begin partitioned.
+            // A cluster can start partitioned only at version 2 or later.
             version.filter(|version| *version >= version::SECOND)?;
             change.rows.extend(Change::plan_groups(self.groups).rows);
         }
@@ -143,7 +142,7 @@ impl CatalogProposer {
         }
     }
 
-    /// From now on the file has no say. Where the catalog differs, that is told.
+    /// Discards the configured settings and users, and warns about those that differ from the catalog.
     fn discard_config(&self, catalog: &Catalog) {
         for (name, text) in self.differing_settings(catalog) {
             tracing::warn!(
@@ -162,11 +161,11 @@ impl CatalogProposer {
     }
 }
 
-/// The catalog of a witness. It has none of the cluster's, whose entries it does not get: who may log in there is
-/// what its own settings say.
+/// Builds a witness's private catalog. A witness receives no entry payloads, so its users come from its own
+/// configuration.
 ///
 /// # Errors
-/// What they say of users is wrong.
+/// If the configured users are invalid.
 pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
     let users = ConfiguredUsers::read(config).map_err(Fatal::Setup)?;
     let mut catalog = Catalog::default();
@@ -179,7 +178,7 @@ pub fn catalog_of_witness(config: &Config) -> Result<Catalog, Fatal> {
     Ok(catalog)
 }
 
-/// Whether so much time has passed since a moment that it is due again.
+/// Whether the retry interval has passed since `since_ms`.
 fn is_due(since_ms: u64) -> bool {
     clock::monotonic_ms().saturating_sub(since_ms) >= VERSION_POLL_MS
 }
@@ -203,7 +202,6 @@ async fn save_version(directory: PathBuf, unsaved: Rc<Cell<Option<u16>>>) {
 }
 
 impl Raft {
-    /// The catalog is this from now on.
     pub fn on_catalog_change(&self, catalog: &Arc<Catalog>) {
         if let Some(groups) = &self.groups {
             groups.on_catalog_change(catalog.clone());
@@ -236,10 +234,10 @@ impl Raft {
         Proposer::raft_status(&self.group).role == RaftRole::Standalone
     }
 
-    /// Whether a node that has run its log may serve: one that is alone does so at its newest
-    /// version, with the settings that its file has for all nodes.
+    /// Whether a node that has replayed its log may serve. A standalone node first upgrades to its newest version and
+    /// applies its configured cluster-wide settings.
     pub fn is_ready_to_serve(&self, catalog: &Catalog) -> bool {
-        // The only node of a group has no say over what all groups share.
+        // The only node of one group must not override the catalog that all groups share.
         if !self.is_standalone() || catalog.is_partitioned() {
             return true;
         }
@@ -251,18 +249,18 @@ impl Raft {
             && proposer.users_change(catalog).is_none()
             && self.has_reported_script_memory(catalog);
         if is_ready {
-            // What a client sets from now on is newer.
+            // From now on, clients' changes take precedence over the configuration.
             proposer.discard_config(catalog);
             proposer.reset.take();
         }
         is_ready
     }
 
-    /// What this node has to write into the catalog now. About ten times a second.
+    /// The catalog change to propose now, if any. Called about ten times a second.
     pub fn catalog_change(&self, catalog: &Catalog) -> Option<Change> {
         let proposer = &self.catalog;
         let raft_status = Proposer::raft_status(&self.group);
-        // One that is on its way is not proposed again before it may be lost.
+        // Do not repeat a proposal until it may have been lost.
         let is_in_flight = proposer.proposed_ms.get().is_some_and(|at| !is_due(at));
         if !raft_status.leads() {
             proposer.common_version.take();
@@ -302,7 +300,7 @@ impl Raft {
                 _ => common_version = Some(version::supported()),
             }
         }
-        // Clients are admitted once the catalog has begun, so a new cluster begins at its members' version.
+        // Clients are admitted once the catalog is initialized, so a new cluster must start at its members' version.
         if common_version.is_none()
             && !catalog.is_initialized()
             && catalog.version() < version::supported()

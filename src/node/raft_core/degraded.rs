@@ -19,36 +19,36 @@ use crate::rt;
 
 use super::Raft;
 
-/// After how long a node that starts says that it is behind, and how often it tells how far it is.
+/// A node counts as lagging if it takes longer than this to apply a read index.
 const LAGGING_AFTER: Duration = Duration::from_millis(500);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often it looks for a leader to ask.
+/// Interval between checks for a leader, and for replay progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node's degraded state, if any.
 #[derive(Default)]
 pub struct NodeHealth {
-    /// Much was written while the node was away.
+    /// The node is catching up with the leader.
     is_lagging: Rc<Cell<bool>>,
-    /// Its disk was full or stalled at the last check.
+    /// The disk was full or stalled at the last check.
     is_disk_degraded: Cell<bool>,
     /// [`Cluster::are_votes_withheld`] at the last tick.
     pub(super) are_votes_withheld: Cell<bool>,
-    /// The lead is being left to another node.
+    /// A leadership transfer is in progress.
     is_transferring: Rc<Cell<bool>>,
     /// The first read index since the start, until it is taken: entries up to it are replayed.
     replay_end: Rc<Cell<Option<u64>>>,
-    /// The same from then on, until it has been delivered.
+    /// That index after it was taken, until it has been delivered.
     first_read_index: Cell<Option<u64>>,
 }
 
 impl NodeHealth {
-    /// Of a node that starts. A member of a cluster says how it catches up with the others.
+    /// Creates the initial state. For a cluster member, spawns the task that tracks catching up.
     pub fn start(cluster: Option<&Rc<Cluster>>) -> NodeHealth {
         let health = NodeHealth::default();
         let Some(cluster) = cluster else {
-            // It serves nobody before it has replayed its log.
+            // A standalone node serves no clients before it has replayed its log.
             health.replay_end.set(Some(0));
             return health;
         };
@@ -62,7 +62,7 @@ impl NodeHealth {
         health
     }
 
-    /// The last log index that is older than this start, once, when it has become known.
+    /// Takes the last log index from before this start, once it is known.
     #[inline]
     pub fn take_replay_end(&self) -> Option<u64> {
         let index = self.replay_end.take()?;
@@ -82,13 +82,13 @@ impl NodeHealth {
         { self.first_read_index.get() }.is_some_and(|index| delivered_index >= index)
     }
 
-    /// Whether the node is loading what was written while it was away.
+    /// Whether the node is catching up with entries that it missed.
     pub fn is_loading(&self) -> bool {
         self.is_lagging.get()
     }
 }
 
-/// Answers whether the node has caught up, and not stopped before. `first_index` gets the first read index.
+/// Waits until the node has caught up. Returns false if it stops first. `first_index` gets the first read index.
 async fn catch_up(
     rpc: Rc<Rpc>,
     is_lagging: Rc<Cell<bool>>,
@@ -115,7 +115,7 @@ async fn catch_up(
     false
 }
 
-/// Says how far a node has come, not too often.
+/// Logs the progress of catching up, rate-limited.
 fn log_progress(group: &Group, last: u64, logged_at: &mut Option<Instant>) {
     if logged_at.is_none_or(|at| at.elapsed() > PROGRESS_LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
@@ -124,7 +124,7 @@ fn log_progress(group: &Group, last: u64, logged_at: &mut Option<Instant>) {
     }
 }
 
-/// Says how a node replays its log, for as long as somebody waits for that.
+/// Logs the progress of the log replay until the future is dropped.
 pub async fn log_replay_progress(group: &Group) {
     let mut logged_at = Some(Instant::now());
     loop {
@@ -135,7 +135,7 @@ pub async fn log_replay_progress(group: &Group) {
 }
 
 impl Raft {
-    /// Why not everything can be served now.
+    /// The reason why this node cannot serve every request, if any.
     pub fn degraded_reason(&self) -> Option<Unavailable> {
         if let Some(reason) = self.group.failure() {
             return Some(Unavailable::Poisoned(reason));
@@ -152,7 +152,7 @@ impl Raft {
         self.health.is_loading().then_some(Unavailable::Loading)
     }
 
-    /// Where the disk is full or stalled, has another node lead. About ten times a second.
+    /// Gives up leadership while the disk is full or stalled. Called about ten times a second.
     pub fn check_disk(&self) {
         let is_disk_full = self.log.disk_full_reason().is_some();
         let is_degraded = is_disk_full || self.group.is_disk_stalled();
@@ -185,7 +185,7 @@ impl Raft {
         });
     }
 
-    /// There is room again. What was written meanwhile is missing here.
+    /// Catches up with the entries that were missed while the disk was degraded.
     fn catch_up_after_disk_recovery(&self) {
         if self.is_standalone() || self.health.is_lagging.replace(true) {
             return;

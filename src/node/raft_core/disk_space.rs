@@ -26,12 +26,12 @@ pub struct DiskSpace {
     checkpoint_ms: Cell<u64>,
 }
 
-/// What is on the disk, and what is free.
+/// Used and free disk space.
 #[derive(Debug, Clone, Copy)]
 struct Usage {
     free_bytes: u64,
     checkpoint_bytes: u64,
-    /// Of the log after the checkpoint.
+    /// The size of the log after the checkpoint.
     uncovered_bytes: u64,
 }
 

@@ -1,19 +1,18 @@
-//! When a node makes a checkpoint by itself: once its log has grown past a bound since the last one
-//! began, and past what the next one costs. Checkpoints then cost no more than the log did.
+//! The trigger for automatic checkpoints: since the last one started, the log has grown by more than a threshold and
+//! more than the next checkpoint will write. So checkpoints never write more than the log did.
 //!
-//! What the log had grown by counts on where the checkpoint comes to nothing: the next is due at
-//! once, and is tried a second later.
+//! If a checkpoint fails, the growth that it would have covered counts again, and it is retried a second later.
 
 use super::state_machine::StateMachine;
 
-/// How long after the last try the next may begin, in ms.
+/// The minimum time between two attempts.
 pub(super) const RETRY_MS: u64 = 1000;
 
-/// How far the log has come, and when to look.
+/// Tracks the log's growth and the time of the next attempt.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Growth {
-    /// The log's size when it was last looked at, and by how much it has grown since the last
-    /// checkpoint began. What a checkpoint covers may stay in the log for a while.
+    /// The log's size at the last sample. Growth is summed separately, because entries may stay in the log for a while
+    /// after a checkpoint covers them.
     log_bytes: u64,
     grown_bytes: u64,
     try_after_ms: u64,
@@ -25,32 +24,31 @@ impl Growth {
         self.log_bytes = log_bytes;
     }
 
-    /// A checkpoint begins, by itself or because somebody asked for it. Answers what it covers, for
-    /// [`Growth::restore`].
+    /// Resets the growth when a checkpoint starts. Returns the covered bytes, for [`Growth::restore`].
     pub fn take(&mut self) -> u64 {
         std::mem::take(&mut self.grown_bytes)
     }
 
-    /// It came to nothing.
+    /// Counts the bytes of a failed checkpoint again, and delays the retry.
     pub fn restore(&mut self, covered_bytes: u64, now_ms: u64) {
         self.grown_bytes += covered_bytes;
         self.try_after_ms = now_ms + RETRY_MS;
     }
 
-    /// By how much the log has grown since the last checkpoint began.
+    /// By how much the log has grown since the last checkpoint started.
     pub fn grown_bytes(&self) -> u64 {
         self.grown_bytes
     }
 
-    /// Another node's checkpoint covers all that the log has.
+    /// Called when an installed checkpoint covers the whole log.
     pub fn reset(&mut self) {
         self.grown_bytes = 0;
     }
 }
 
 impl StateMachine {
-    /// Whether a checkpoint is to begin, with a log of so many bytes. It then counts as tried. To
-    /// be asked about ten times a second.
+    /// Whether to start a checkpoint, given the log's size. A true result counts as an attempt. Call it about ten times
+    /// a second.
     pub fn take_due(&self, log_bytes: u64, log_bytes_max: u64, now_ms: u64) -> bool {
         let next_bytes = self.store.newest().map_or(0, |meta| meta.next_cost_bytes());
         let mut status = self.status.borrow_mut();
@@ -91,7 +89,7 @@ mod tests {
         StateMachine::new(sequencer, Arc::new(store), 1, 3, Rc::default())
     }
 
-    /// Makes a checkpoint of nothing at `index`, or gives it up.
+    /// Writes or aborts an empty checkpoint at `index`. Returns whether it succeeded.
     async fn checkpoint(state_machine: &StateMachine, index: u64, aborts: bool) -> bool {
         let position = Position {
             term: 1,
@@ -120,8 +118,7 @@ mod tests {
         result.is_ok()
     }
 
-    /// One that comes to nothing is due again after a second, not when the log has grown by as much
-    /// once more; one that was asked for, and one that another node sent, count as any.
+    /// Requested and installed checkpoints reset the growth just as automatic ones do.
     #[test]
     fn failed_checkpoint_is_retried_without_further_log_growth() {
         let dir = tempfile::tempdir().unwrap();
@@ -144,7 +141,7 @@ mod tests {
             assert!(!due(log_bytes, 100), "not so soon");
             assert!(due(log_bytes, 2000));
             assert!(!checkpoint(&state_machine, 3, true).await);
-            // One that is asked for covers it as well.
+            // A requested checkpoint covers the growth too.
             assert!(checkpoint(&state_machine, 4, false).await);
             state_machine.sequencer.start_at(Position {
                 index: 5,

@@ -1,17 +1,16 @@
-//! Another node's checkpoint takes the place of this node's state.
+//! Replaces this node's state with a checkpoint from another node.
 //!
-//! 1. It is received: written beside this node's own, checked, and on disk. Nothing of the node changes, so
-//!    one that is damaged or breaks off does no harm.
-//! 2. It is installed: the manifest names it, and says that it was received. A log that ends before it is no
-//!    hole then.
-//! 3. At one delivery every shard gives its old keyspace away and takes its part of the new one: both at once
-//!    might not fit into memory. Reads wait until every shard has its part. What is committed later is
-//!    delivered behind that.
+//! 1. Receive: the checkpoint is written next to the local one, verified and synced. The node's state is unchanged, so
+//!    a corrupt or interrupted transfer does no harm.
+//! 2. Install: the manifest names the checkpoint and marks it as received, so that a log that ends before it does not
+//!    count as a gap.
+//! 3. Load: at one delivery, every shard drops its old keyspace and then loads its part of the new one, because both
+//!    might not fit into memory. Reads wait until every shard has its part. Later commits are delivered after that.
 //!
-//! A write that this node had sent, and not yet met in the log, is answered as uncertain.
+//! A write that this node had sent but not yet applied gets `-UNCERTAIN`.
 //!
-//! A checkpoint of the node's own that is under way gives way to one that comes: it would be older. None
-//! begins until the other is installed or let go.
+//! An incoming checkpoint aborts a running local one, which would be older. No local checkpoint starts until the
+//! incoming one is installed or dropped.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -32,18 +31,18 @@ use crate::rt;
 
 use super::state_machine::StateMachine;
 
-/// What is on its way from another node.
+/// The state of an incoming checkpoint.
 #[derive(Default)]
 pub struct Incoming {
-    /// It is being received or installed.
+    /// A checkpoint is being received or installed.
     busy: Cell<bool>,
     staged: Rc<Staged>,
     next_number: Cell<u64>,
-    /// Who waits for the end of the node's own checkpoint.
+    /// Tasks that wait for the local checkpoint to end.
     waiters: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
-/// A checkpoint that was received to its end, under the number that its stream bears.
+/// A completely received checkpoint, with the number of its [`Token`].
 #[derive(Default)]
 struct Staged(RefCell<Option<(u64, Import)>>);
 
@@ -59,8 +58,8 @@ impl Staged {
     }
 }
 
-/// Stands for a checkpoint that was received: one item, the number. Dropped before it is
-/// installed, the checkpoint is given up.
+/// A stream that stands for a received checkpoint and yields only its number. Dropping it before the install discards
+/// the checkpoint.
 struct Token {
     number: u64,
     has_yielded: bool,
@@ -82,7 +81,7 @@ impl Drop for Token {
     }
 }
 
-/// Keeps others from receiving.
+/// A guard that excludes concurrent receives.
 struct Receiving<'j>(&'j Incoming);
 
 impl Drop for Receiving<'_> {
@@ -92,7 +91,7 @@ impl Drop for Receiving<'_> {
 }
 
 impl Incoming {
-    /// Whether the node's own checkpoints have to wait.
+    /// Whether a checkpoint is being received, staged or installed. Local checkpoints must then wait.
     pub fn is_in_progress(&self) -> bool {
         self.busy.get() || self.staged.0.borrow().is_some()
     }
@@ -104,10 +103,10 @@ impl Incoming {
         Ok(Receiving(self))
     }
 
-    /// The node's own checkpoint has ended.
+    /// Wakes the tasks that wait for the local checkpoint to end.
     pub fn on_local_checkpoint_done(&self) {
         for waiter in self.waiters.take() {
-            // Who does not wait any more was cancelled.
+            // The waiter may have been cancelled.
             let _ = waiter.send(());
         }
     }
@@ -119,41 +118,40 @@ fn busy_error() -> io::Error {
 }
 
 impl StateMachine {
-    /// Makes room for a checkpoint of the node's own.
+    /// Waits until the store is free for a local checkpoint.
     ///
     /// # Errors
-    /// While one of another node is under way.
+    /// If an incoming checkpoint is in progress.
     pub async fn wait_for_store(&self) -> io::Result<()> {
         if self.incoming.is_in_progress() {
             return Err(busy_error());
         }
-        // What was written before may still be cleared away.
+        // The store may still be removing an earlier checkpoint.
         self.store.idle().await;
-        // One may have begun to come meanwhile: it waits for this one's end.
+        // A transfer may have started meanwhile, and would wait for this checkpoint to end.
         if self.incoming.is_in_progress() {
             return Err(busy_error());
         }
         Ok(())
     }
 
-    /// Ends a checkpoint of the node's own that is under way, and waits until it has.
+    /// Aborts a running local checkpoint, and waits until it has ended.
     async fn abort_local_checkpoint(&self) {
         self.abort_capture();
         self.wait_for_local_checkpoint().await;
     }
 
-    /// Waits until no checkpoint of the node's own is under way.
+    /// Waits until no local checkpoint is running.
     pub async fn wait_for_local_checkpoint(&self) {
         while self.is_writing() {
             let (sender, receiver) = oneshot::channel();
             self.incoming.waiters.borrow_mut().push(sender);
-            // The sender goes only with the node.
+            // The sender is dropped only with the node.
             let _ = receiver.await;
         }
     }
 
-    /// Writes what another node sends beside this node's own checkpoint. Answers with a stream
-    /// that stands for it, for [`StateMachine::install_received`].
+    /// Stores an incoming checkpoint next to the local one. Returns a token for [`StateMachine::install_received`].
     pub async fn receive_chunks(&self, meta: CheckpointMeta, chunks: Chunks) -> io::Result<Chunks> {
         if self.incoming.staged.0.borrow().is_some() {
             return Err(busy_error());
@@ -175,7 +173,7 @@ impl StateMachine {
         Ok(token.boxed_local())
     }
 
-    /// Waits before the next attempt at the disk.
+    /// Waits before a disk operation is retried.
     ///
     /// # Errors
     /// If the node is stopping.
@@ -194,8 +192,8 @@ impl StateMachine {
         }
     }
 
-    /// Takes over the place of another node's checkpoint, on a witness: by one of its own, which has no keys.
-    /// Waits while the disk is full.
+    /// On a witness: adopts the log position of another node's checkpoint by writing an empty local one. Waits while
+    /// the disk is full.
     ///
     /// # Errors
     /// If the node stops meanwhile.
@@ -214,7 +212,7 @@ impl StateMachine {
     /// Replaces the state by a checkpoint that was received, or is received now.
     ///
     /// # Errors
-    /// The state may be replaced in part: the node must not go on.
+    /// If the install fails. The state may be partly replaced, so the node must stop.
     pub async fn install_received(
         &self,
         meta: CheckpointMeta,
@@ -232,7 +230,7 @@ impl StateMachine {
                 self.incoming.staged.claim(&number).ok_or_else(busy_error)?
             }
         };
-        // Until the shards have it: a checkpoint of their old state would come behind this one.
+        // Hold the lock until the shards have loaded it, or a checkpoint of their old state could supersede this one.
         let _receiving = self.incoming.lock()?;
         import.finish().await?;
         *self.membership.borrow_mut() = meta.membership;

@@ -1,5 +1,5 @@
-//! Three nodes on one executor, each a group, a sequencer, checkpoints and two shards: one that was
-//! away comes back when the log it would need is gone.
+//! A follower returns after the log that it needs was purged. Three nodes run on one executor, each with a Raft group,
+//! a sequencer, checkpoints and two shards.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -29,7 +29,7 @@ use super::state_machine::StateMachine;
 const SHARDS: usize = 2;
 const SEED: u64 = 5;
 
-/// Nobody waits for replies, and no command here is over several shards.
+/// A host that discards replies. No command here spans shards.
 struct NullHost;
 
 impl Listener for NullHost {}
@@ -70,7 +70,7 @@ impl Host for NullHost {
     fn unblocked(&mut self, _request: (usize, u64), _was_blocked: bool) {}
 }
 
-/// What outlives a node's restarts.
+/// The state that survives a node's restarts.
 struct NodeDisk {
     id: u64,
     dir: RefCell<tempfile::TempDir>,
@@ -91,7 +91,7 @@ impl Running {
     async fn start(lan: &Rc<Lan>, disk: &NodeDisk) -> Running {
         let parker = Parker::new(Doorbell::new().unwrap());
         let sequencer = Rc::new(Sequencer::new(disk.id, parker));
-        // What a crash leaves: the run before still has its files open.
+        // Start from a copy, as after a crash: the previous run still has its files open.
         let left = tempfile::tempdir().unwrap();
         while crash_copy(disk.dir.borrow().path(), left.path()).is_none() {}
         let store = Arc::new(Store::open(left.path()).unwrap());
@@ -120,7 +120,7 @@ impl Running {
         running
     }
 
-    /// What the cores' main tasks do in a node.
+    /// Stands in for the cores' event loops.
     fn spawn_event_loop(&self) {
         let (group, sequencer) = (self.group.clone(), self.sequencer.clone());
         let (state_machine, shards) = (self.state_machine.clone(), self.shards.clone());
@@ -169,7 +169,7 @@ impl Running {
         until("an entry", || self.sequencer.position().index > before).await;
     }
 
-    /// The digest of all shards, unless they have something to run.
+    /// The digest of all shards, unless one has a backlog.
     fn digest(&self) -> Option<Digest> {
         let mut sum = Digest::default();
         for shard in self.shards.borrow().iter() {
@@ -187,7 +187,7 @@ impl Running {
     }
 }
 
-/// The shards as a start loads them.
+/// Loads the shards from the checkpoint, as at startup.
 fn load(store: &Store) -> Vec<Shard> {
     let shards: Vec<_> = (0..SHARDS)
         .map(|id| std::sync::Mutex::new(Shard::new(id, SHARDS, SEED)))
@@ -246,7 +246,7 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         nodes[leader_index].write("set", 0..500, &[b"first"]).await;
         wait_for_equal_digests(&nodes.iter().collect::<Vec<_>>()).await;
 
-        // One is away while keys change, come and go, and the log of that is forgotten.
+        // One node is down while keys are written and deleted, and those entries are purged.
         let lagging = (leader_index + 1) % 3;
         lan.isolate(disk[lagging].id);
         let stopped = nodes.remove(lagging);
@@ -273,7 +273,7 @@ fn follower_lagging_past_the_purged_log_installs_the_checkpoint() {
         leader.write("set", 0..50, &[b"later"]).await;
         wait_for_equal_digests(&[&nodes[0], &nodes[1], &returned]).await;
 
-        // It starts again from what it was given.
+        // The node restarts from the installed checkpoint.
         returned.stop().await;
         let restarted = Running::start(&lan, &disk[lagging]).await;
         assert_eq!(restarted.state_machine.checkpoint(), Some(meta));

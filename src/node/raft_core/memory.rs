@@ -1,8 +1,8 @@
-//! Whose limit of memory counts, and what the other nodes are told of it.
+//! The effective `maxmemory` of a group, and how nodes share it.
 //!
-//! Each node tells its own `maxmemory`, and the smallest of all voters is the leader's: none of them is to
-//! hold more than it may. A witness holds nothing, and has no say. Whether memory is full is the leader's word,
-//! which followers hear from the catalog.
+//! Each data node publishes its `maxmemory` in the catalog. The leader enforces the smallest among the voters, so that
+//! none exceeds its own. A witness stores no data and does not count. The leader decides whether memory is full, and
+//! followers learn that from the catalog.
 
 use std::cell::Cell;
 
@@ -18,30 +18,29 @@ use super::Raft;
 /// The Raft core's part of `maxmemory`.
 #[derive(Debug, Default)]
 pub struct MemoryLimits {
-    /// This node's own, in bytes; 0: it has none.
+    /// This node's `maxmemory`; 0 means no limit.
     local_bytes: Cell<u64>,
-    /// The one that counts, and whose it is.
+    /// The effective limit, and the id of the node that sets it.
     effective: Cell<(u64, u64)>,
-    /// The leader has said that memory is full.
+    /// The leader has reported that memory is full.
     pub is_full: Cell<bool>,
     proposed_ms: Cell<Option<u64>>,
     has_advised: Cell<bool>,
 }
 
 impl MemoryLimits {
-    /// This node's `maxmemory`, in bytes; 0: it has none.
+    /// This node's `maxmemory`; 0 means no limit.
     pub(super) fn local_bytes(&self) -> u64 {
         self.local_bytes.get()
     }
 
-    /// The limit that counts, in bytes, and the node that has it; 0 where none does.
+    /// The effective limit in bytes, and the id of the node that sets it; 0 if there is none.
     pub fn limit(&self) -> (u64, u64) {
         self.effective.get()
     }
 }
 
 impl Raft {
-    /// Follows `maxmemory`.
     pub fn apply_maxmemory(&self, config: &Config) {
         let bytes = config.memory_bytes_max(memory::total_bytes());
         self.memory.local_bytes.set(bytes);
@@ -70,14 +69,14 @@ impl Raft {
         }
     }
 
-    /// Takes over what the catalog says of memory.
+    /// Adopts the catalog's memory limits and its memory-full flag.
     pub(super) fn apply_catalog_memory(&self, catalog: &Catalog) {
         self.memory.proposed_ms.set(None);
         self.memory.is_full.set(catalog.is_memory_full());
         self.update_limit(Some(catalog));
     }
 
-    /// Finds the smallest limit of all voters. Without the `catalog`, one that is another node's stays.
+    /// Recomputes the smallest limit among the voters. Without a `catalog`, another node's current limit still counts.
     fn update_limit(&self, catalog: Option<&Catalog>) {
         let state = self.group.state();
         let local = (self.memory.local_bytes.get(), state.node_id);
@@ -102,7 +101,7 @@ impl Raft {
         self.sequencer.set_memory_limit(smallest.0);
     }
 
-    /// What this node has to tell the others of its memory. About ten times a second.
+    /// The catalog change that publishes this node's memory state, if needed. Called about ten times a second.
     pub fn memory_change(&self, catalog: &Catalog) -> Option<Change> {
         self.update_limit(Some(catalog));
         let memory = &self.memory;

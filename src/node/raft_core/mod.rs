@@ -1,17 +1,15 @@
-//! What the Raft core has besides a shard core: the group with its log, the order of entries, the
-//! cluster, checkpoints.
+//! The state that only the Raft core has: the Raft group and its log, the sequencer, the cluster, and checkpoints.
 //!
 //! ```text
 //! group --Applier--> state machine -> sequencer -> deliveries to the shards
-//!                      |----> checkpoints, this node's own and another's
+//!                      |----> checkpoints, local and received
 //! ```
 //!
 //! Invariants
-//! - One checkpoint is written at a time. The log goes only behind one that is complete.
-//! - Another node's checkpoint changes nothing here before all of it lies on this node's disk.
+//! - One checkpoint is written at a time. The log is purged only up to a complete checkpoint.
+//! - A received checkpoint has no effect until all of it is on the local disk.
 //!
-//! Not done here: agreement itself (`crate::raft`), what nodes ask of each other (`cluster`), the
-//! core's event loop (`event_loop`).
+//! Not done here: consensus (`crate::raft`), RPCs between nodes (`cluster`), the event loop (`event_loop`).
 
 #[cfg(test)]
 mod apply_tests;
@@ -84,16 +82,16 @@ use start::admission;
 use step_down::StepDown;
 use timed_log::StageTimers;
 
-/// How often what was written at `medium` is synced.
+/// How often writes at durability `medium` are synced.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// What the Raft core has besides a shard core.
+/// The state that only the Raft core has.
 pub struct Raft {
     pub sequencer: Rc<Sequencer>,
     pub group: Group,
     pub log: Rc<dyn Log>,
     pub state_machine: Rc<StateMachine>,
-    /// Absent where no port is left for peers.
+    /// `None` if the node has no peer port.
     pub cluster: Option<Rc<Cluster>>,
     /// Present with `cluster`.
     pub groups: Option<Rc<Groups>>,
@@ -108,18 +106,18 @@ pub struct Raft {
     pub recovered: Rc<Cell<bool>>,
     pub backend: &'static str,
     pub timers: Rc<StageTimers>,
-    /// Shards that have not run all that the log held.
+    /// Shards that are still applying the replayed log.
     pub shards_recovering: Cell<usize>,
-    /// How fresh the other cores know the node's state to be.
+    /// The freshness time that was last broadcast to the other cores.
     pub fresh_broadcast_ms: Cell<u64>,
-    /// What `INFO` shows in the place of the cluster's id.
+    /// Overrides the cluster id as the replication id in `INFO`.
     pub replication_id: Cell<Option<u64>>,
     pub step_down: StepDown,
     pub health: NodeHealth,
     disk_space: DiskSpace,
     /// The last leader that was known, with its address.
     pub last_leader: RefCell<Option<Member>>,
-    /// How often another one came to be known.
+    /// The number of observed leader changes.
     pub leader_changes: Cell<u64>,
 }
 
@@ -132,8 +130,7 @@ impl Proposer for Group {
             _ if current.leads => RaftRole::Leader {
                 has_quorum: current.has_quorum,
             },
-            // One that is not heard any more is not asked either: what waits meanwhile was
-            // certainly not done.
+            // Send nothing to an unreachable leader, so that waiting batches can be rejected with certainty.
             Some(leader) if current.has_quorum => RaftRole::Follower { leader },
             _ => RaftRole::Leaderless,
         };
@@ -153,7 +150,7 @@ impl Proposer for Group {
 }
 
 impl Raft {
-    /// Follows those settings that change while it runs.
+    /// Applies the settings that can change at runtime.
     pub fn configure(&self, config: &Config) {
         self.apply_maxmemory(config);
         lua::warn_after_ms(config.slow_script_ms());
@@ -168,7 +165,7 @@ impl Raft {
         }
     }
 
-    /// Proposes what waits, or sends it to who leads. Answers whether it proposed.
+    /// Proposes the waiting batches, or sends them to the leader. Returns whether it proposed.
     pub fn flush_proposals(&self) -> bool {
         let proposed = self.sequencer.propose(&self.group, clock::monotonic_ms());
         for (Position { index, term, .. }, local) in self.sequencer.take_awaiting_all_voters() {
@@ -193,7 +190,7 @@ impl Raft {
         proposed
     }
 
-    /// About ten times a second. The log grows by `log_bytes_max` before a checkpoint begins.
+    /// Periodic work, about ten times a second. A checkpoint starts once the log has grown by `log_bytes_max`.
     pub fn tick(&self, log_bytes_max: u64) {
         self.checkpoint_when_due(match self.group.is_witness() {
             true => log_bytes_max.min(WITNESS_LOG_BYTES),
@@ -216,7 +213,7 @@ impl Raft {
         }
     }
 
-    /// How much of the log's end is kept in memory.
+    /// How much of the log's tail is kept in memory.
     fn recent_log_bytes(&self) -> usize {
         let is_standalone = self.sequencer.raft_status().0.role == RaftRole::Standalone;
         let share = match self.memory.limit().0 {
@@ -229,18 +226,18 @@ impl Raft {
         }
     }
 
-    /// The way of messages to other nodes, where there may be some.
+    /// The pub/sub relay to other nodes, if this node has a peer port.
     pub fn relay(&self) -> Option<&Rc<Relay>> {
         self.cluster.as_ref().map(|cluster| &cluster.rpc.relay)
     }
 
-    /// A shard has run all that the log held before this start. Answers whether it was the last.
+    /// Records that a shard has applied the replayed log. Returns whether it was the last one.
     pub fn shard_recovered(&self) -> bool {
         self.shards_recovering.update(|shards| shards - 1);
         self.shards_recovering.get() == 0
     }
 
-    /// Has `status` follow how the node stands now.
+    /// Brings `status` up to date, and returns how it changed.
     pub fn refresh_status(&self, status: &mut NodeStatus) -> StatusChange {
         let (raft_status, fresh_ms) = self.sequencer.raft_status();
         let voters_missing = self.acks.are_voters_missing();
@@ -273,7 +270,7 @@ impl Raft {
         self.sequencer.has_work() || self.recovered.get() || has_caught_up || has_mail()
     }
 
-    /// As the leader of others, has digests taken and compared. About ten times a second.
+    /// On a leader with followers: requests and compares digests when they are due.
     fn poll_digests(&self) {
         let now_ms = clock::monotonic_ms();
         let (raft_status, _) = self.sequencer.raft_status();
@@ -319,12 +316,12 @@ impl Raft {
         }
         let group = self.group.clone();
         rt::spawn(async move {
-            // What became of it was logged; one that failed is due again.
+            // The outcome is already logged, and a failed checkpoint becomes due again.
             let _ = group.checkpoint().await;
         });
     }
 
-    /// Keeps the promise of `medium`: what was written is on disk within a second.
+    /// Syncs the log once a second, as durability `medium` guarantees.
     pub fn spawn_syncs(&self) {
         let log = Rc::downgrade(&self.log);
         rt::spawn(async move {

@@ -1,13 +1,12 @@
-//! `--cluster-recover`: the majority of a cluster is lost for good, and one node begins a new cluster from what
-//! it has. The node does not run meanwhile.
+//! `--cluster-recover`: forces a new cluster from one stopped node's data, after a majority is permanently lost.
 //!
-//! It first asks the others whether they are there. Where enough of them are, they elect a leader by
-//! themselves, and nothing has to be given up. Where one is there that has more, that one is to be recovered.
+//! The node first probes the other voters. If a quorum is reachable, it can elect a leader without losing data, and the
+//! recovery is rejected. If a reachable node has a longer log, the recovery must run there.
 //!
 //! The other groups of a partitioned cluster are asked too: `recover_group.rs`.
 //!
-//! A witness has the places of entries and not what they say. Where it has more than any node with data that is
-//! there, they elect nobody, however many they are: what is missing was acknowledged by it and a lost node.
+//! A witness stores log ids but no payloads. If its log is ahead of every reachable data node's, even a quorum elects
+//! no leader: the missing entries were acknowledged by the witness and a lost node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -42,12 +41,12 @@ use super::start::{
     wanted_backend,
 };
 
-/// Shows what a node has that does not run, and who else is there. If confirmed, makes it the first
-/// node of a new cluster. Answers with what to tell who asked.
+/// Reports a stopped node's log and the reachable members. If confirmed, makes the node the first of a new cluster.
+/// Returns the text for the operator.
 ///
 /// # Errors
-/// Where the node runs, a majority answers, or another node has more: nothing was done. Or as the disk: then it
-/// may be asked for again.
+/// If the node is running, a quorum responds, or another node has a longer log; nothing is changed then. Also on a disk
+/// error, after which the recovery can be repeated.
 pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     let directory = config.dir();
     if !directory.join("log").exists() {
@@ -79,7 +78,7 @@ pub fn recover(config: &Config, recovery: &Recovery) -> Result<String, Fatal> {
     })
 }
 
-/// The slots that `restore` has filled the directory with; all, if it has not said.
+/// The slots that `restore` has filled the directory with; all slots if it left no record.
 fn restored_slots(directory: &Path) -> Result<SlotRange, Fatal> {
     let path = directory.join(catalog::directory::RESTORED_SLOTS_FILE);
     match std::fs::read(&path) {
@@ -98,10 +97,10 @@ fn no_data_error(config: &Config) -> Fatal {
     ))
 }
 
-/// As [`recover`], on what the disk keeps at this cluster version, with the keys of the slots `restored`.
+/// Like [`recover`], on opened storage of cluster version `version` that holds the slots `restored`.
 ///
 /// # Errors
-/// As there.
+/// As [`recover`].
 pub async fn recover_on(
     config: &Config,
     storage: PersistentState,
@@ -171,7 +170,7 @@ pub async fn recover_on(
         id: generate_id(),
         ..survey_result.local.clone()
     };
-    // The node's id comes last: until then it is no member of what its log says, and serves nothing.
+    // Write the node id last. Until then the node is not a member according to its log, and serves nothing.
     let write = async {
         let (votes, new_start) = (
             Votes(meta.clone()),
@@ -210,19 +209,19 @@ Acknowledged writes that this node lacks will be lost, and their number is unkno
 restored, do that instead: it loses nothing.
 Nothing was changed. To force a new cluster from this node's data, repeat the command with --yes after --cluster-recover.";
 
-/// What a node that may begin anew has, and who else is there.
+/// The state of the node to recover, and the results of probing the other voters.
 struct VoterSurvey {
     local: Member,
     end: Position,
-    /// When the last entry was made that the log has; `None` where a checkpoint covers all.
+    /// The timestamp of the log's last entry; `None` if a checkpoint covers the whole log.
     written_ms: Option<u64>,
-    /// The other voters, with the ends of their logs, or why they count as gone.
+    /// The other voters, each with the end of its log or the probe's error.
     others: Vec<(Member, Result<LogEnd, String>)>,
-    /// It is the only voter. Not so after a recovery that was cut short, which has given the vote to another id.
+    /// This node is the only voter. False after an interrupted recovery, which has made a new id the voter.
     is_sole_voter: bool,
-    /// Those that are there are a quorum.
+    /// The reachable voters form a quorum.
     has_quorum: bool,
-    /// Those of them that withhold their votes, if the rest is no quorum.
+    /// The reachable voters that withhold their votes, if the rest do not form a quorum.
     withholding: Vec<String>,
 }
 
@@ -268,7 +267,7 @@ impl VoterSurvey {
         survey_result
     }
 
-    /// Where the log of a witness ends that has more than all who are there with data.
+    /// The end of a witness's log, if it is ahead of every reachable data node's.
     fn witness_ahead(&self) -> Option<Position> {
         let end_of = |is_witness: bool| {
             let reachable = self.others.iter();
@@ -280,7 +279,7 @@ impl VoterSurvey {
         end_of(true).filter(|end| Some(*end) > end_of(false).max(Some(self.end)))
     }
 
-    /// Why a recovery would give up more than has to be.
+    /// The reason to reject the recovery, if it is unnecessary or would lose more data than it must.
     fn refusal(&self, recovery: &Recovery) -> Option<String> {
         if self.is_sole_voter {
             let reason = "This node is already a single-node cluster: start it normally.";

@@ -1,7 +1,7 @@
-//! `--cluster-recover` in a partitioned cluster: the place that the recovered group takes among the others.
+//! `--cluster-recover` in a partitioned cluster: reconciles the recovered group with the others.
 //!
 //! The survivor's log may lack splits and changes of the shared catalog, and a backup lacks more. So the recovery asks the
-//! other groups, and ends the log with an entry that cedes their slots and adopts their catalog. The group goes on in a new
+//! other groups, and ends the log with an entry that cedes their slots and adopts their catalog. The group continues in a new
 //! epoch, which fences whatever is left of its old nodes.
 
 use std::collections::BTreeSet;
@@ -30,13 +30,13 @@ use crate::raft::{
 };
 use crate::slot::SlotRange;
 
-/// A group that is being recovered, and what the others say.
+/// A group that is being recovered, and the other groups' reports.
 pub struct GroupRecovery {
     pub survey: Survey,
     group: u16,
-    /// That of the survivor's log.
+    /// The epoch of the survivor's log.
     epoch: u32,
-    /// The directory has been that of a cluster of its own.
+    /// The directory holds an unpartitioned cluster, such as a restored backup.
     is_restored: bool,
     /// The directory's cluster version.
     version: u16,
@@ -49,10 +49,10 @@ pub struct GroupRecovery {
 }
 
 impl GroupRecovery {
-    /// What the disk says.
+    /// Loads the group's state from the disk.
     ///
     /// # Errors
-    /// `--as-group` names another group than the directory belongs to.
+    /// If `--as-group` does not match the directory's group.
     pub fn load(
         meta: &Meta,
         survivor: &SurvivorState,
@@ -81,7 +81,6 @@ impl GroupRecovery {
         })
     }
 
-    /// Asks the other groups.
     pub async fn survey_groups(
         &mut self,
         transport: &Transport,
@@ -170,7 +169,8 @@ impl GroupRecovery {
         self.assumed_down.range(inside).copied()
     }
 
-    /// Whether the group can go on at cluster version 3: it has reached that, or all groups have answered and speak it.
+    /// Whether the group can continue at cluster version 3: it has reached that, or all groups have responded and
+    /// support it.
     fn supports_version_3(&self) -> bool {
         let is_supported = self.survey.common_version() >= Some(version::THIRD)
             && version::supported() >= version::THIRD;
@@ -184,7 +184,7 @@ impl GroupRecovery {
         members.filter_map(|(id, one)| (id == self.group && !one.is_witness).then_some(one))
     }
 
-    /// Whether the group has gone on in a later epoch than the survivor's.
+    /// Whether the group has continued in a later epoch than the survivor's.
     fn is_superseded(&self) -> bool {
         !self.is_restored && self.survey.map.epoch(self.group) > Some(self.epoch)
     }
@@ -234,7 +234,7 @@ impl GroupRecovery {
         }
     }
 
-    /// What the operator has yet to say.
+    /// The message to show if `--assume-down` does not list every unresponsive group.
     pub fn missing_consent(&self) -> Option<String> {
         let down = self.down_groups();
         let ids: Vec<String> = down.iter().map(u16::to_string).collect();
@@ -273,7 +273,7 @@ impl GroupRecovery {
         }
     }
 
-    /// How the group begins. `written_ms` is the time of the log's last entry.
+    /// The group's id, epoch and first entry after the recovery. `written_ms` is the time of the log's last entry.
     pub fn recovery_plan(&self, written_ms: Option<u64>) -> RecoveryPlan {
         let commands = self.commands();
         let mut writer = EntryWriter::new(commands.len(), 1);
@@ -317,7 +317,8 @@ impl GroupRecovery {
                 &[&digits(next.group.into()), &digits(next.epoch.into())],
             );
         }
-        // The log may end before the group took its slots. If nobody knows that it did, it asks as usual.
+        // The log may end before the group took its slots. If no map shows that it did, the group requests them as
+        // usual.
         if self.survey.map.epoch(self.group).is_some() {
             push(OWN, &[&digits(self.group.into())]);
         }

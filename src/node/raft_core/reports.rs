@@ -1,4 +1,4 @@
-//! What the Raft core tells people in the log, as it looks around.
+//! Periodic checks on the Raft core that log cluster events and warnings for operators.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,7 +13,7 @@ use crate::raft::Role;
 use super::Raft;
 use super::stall_detector::StallDetector;
 
-/// What was told, and is not to be told again.
+/// Remembers what was logged, to avoid repeating it.
 pub struct Reports {
     event_log: RefCell<EventLog>,
     stall_detector: RefCell<StallDetector>,
@@ -23,7 +23,7 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// To be made on the Raft core.
+    /// Must be called on the Raft core's thread.
     pub fn new(config: &Config) -> Reports {
         Reports {
             event_log: RefCell::new(EventLog::new(config.cluster_election_max())),
@@ -35,13 +35,13 @@ impl Reports {
 }
 
 impl Raft {
-    /// Tells what has happened in the cluster. About ten times a second.
+    /// Logs cluster events. Called about ten times a second.
     pub(super) fn log_events(&self) {
         let Some(cluster) = &self.cluster else {
             return;
         };
         let state = self.group.state();
-        // Why it is was told.
+        // The cause of the failure is already logged.
         if state.role == Role::Down {
             return;
         }

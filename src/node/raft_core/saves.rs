@@ -1,5 +1,5 @@
-//! Checkpoints that clients ask for, one at a time. Who may wait for the one under way gets another one
-//! behind it, which holds all that was acknowledged before.
+//! Checkpoints that clients request, one at a time. A request that may wait gets a new checkpoint after the running
+//! one, so that it covers all writes acknowledged before the request.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -10,35 +10,34 @@ use crate::rt;
 
 use super::Raft;
 
-/// Who asks for a checkpoint.
+/// The kind of checkpoint request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Save {
-    /// SAVE: answered when it is complete.
+    /// `SAVE`: replies when the checkpoint is complete.
     Foreground,
-    /// SHUTDOWN SAVE, RAFT SNAPSHOT: the same, whatever else is under way.
+    /// `SHUTDOWN SAVE`, `RAFT SNAPSHOT`: like `SAVE`, but waits for any running checkpoint instead of failing.
     Queued,
-    /// BGSAVE: answered when it has begun; with SCHEDULE, also where it begins later.
+    /// `BGSAVE`: replies when the checkpoint has started or, with `SCHEDULE`, is scheduled.
     Background { schedule: bool },
-    /// BGREWRITEAOF: the same.
+    /// `BGREWRITEAOF`: replies when the checkpoint has started or is scheduled.
     Rewrite,
 }
 
-/// Hears of a checkpoint once it is complete, or why there is none.
+/// Receives a checkpoint's result.
 type SaveCallback = Box<dyn FnOnce(Result<(), String>)>;
 
 /// Checkpoints that clients asked for. On the Raft core.
 #[derive(Default)]
 pub struct Saves {
-    /// Those who share the next one.
+    /// Callbacks that share the next checkpoint.
     callbacks: RefCell<Vec<SaveCallback>>,
-    /// What the checkpoint under way is, if a client asked for it.
+    /// The kind of the running checkpoint, if a client requested it.
     running: Cell<Option<Save>>,
-    /// One is to follow it, whoever asks again.
+    /// Another checkpoint is scheduled. Further requests do not add more.
     is_scheduled: Cell<bool>,
 }
 
 impl Saves {
-    /// The checkpoint under way has ended.
     pub fn on_checkpoint_done(&self) {
         self.running.set(None);
     }
@@ -48,13 +47,13 @@ impl Saves {
         self.running.get() == Some(Save::Rewrite)
     }
 
-    /// Whether a checkpoint is to follow the one under way.
+    /// Whether a checkpoint is scheduled after the running one.
     pub fn is_scheduled(&self) -> bool {
         self.is_scheduled.get()
     }
 
-    /// What is answered at once, if anything is, and whether a checkpoint is to begin. `is_writing`: one
-    /// is under way, a client's or the node's own, which stands for the rewriting of the log.
+    /// Returns the immediate reply, if any, and whether to start a checkpoint. `is_writing` says that one is running;
+    /// an automatic checkpoint counts as an AOF rewrite.
     fn admit(
         &self,
         kind: Save,
@@ -83,7 +82,7 @@ impl Saves {
                 "Background append only file rewriting scheduled"
             }
             (Save::Foreground | Save::Queued, _) => return Ok((None, true)),
-            // SAVE holds up all others in Redis: they begin behind it.
+            // In Redis, `SAVE` blocks other commands, so these start after it.
             (Save::Background { .. }, _) => return Ok((Some("Background saving started"), true)),
             (Save::Rewrite, _) => {
                 return Ok((Some("Background append only file rewriting started"), true));
@@ -94,9 +93,8 @@ impl Saves {
 }
 
 impl Raft {
-    /// Takes the checkpoint that a client asks for. `respond` is called once: at once with what is
-    /// answered at the beginning, with `None` once one that is awaited is complete, or with why there is
-    /// none.
+    /// Handles a client's checkpoint request. Calls `respond` once: immediately with a status for a background request,
+    /// with `None` when a foreground checkpoint completes, or with an error.
     pub fn save(
         &self,
         kind: Save,
@@ -126,15 +124,15 @@ impl Raft {
             }
         };
         self.spawn_checkpoint(kind, on_start, move |(), result| {
-            // What became of one that nobody waits for was logged.
+            // A background checkpoint's result is only logged.
             if let Some(respond) = respond {
                 respond(result.map(|()| None));
             }
         });
     }
 
-    /// Takes a checkpoint once the one under way has ended. `on_start` is called right before, and `on_done` behind it
-    /// with what that has answered.
+    /// Takes a checkpoint once the running one has ended. Calls `on_start` right before, and afterwards `on_done` with
+    /// its return value and the result.
     fn spawn_checkpoint<T>(
         &self,
         kind: Save,
@@ -149,7 +147,7 @@ impl Raft {
             saves.running.set(Some(kind));
             let result = group.checkpoint().await;
             if !state_machine.is_writing() {
-                // It may not even have begun.
+                // The checkpoint may have failed before it started.
                 saves.on_checkpoint_done();
             }
             on_done(started, result.map(drop).map_err(|error| error.to_string()));
@@ -166,7 +164,7 @@ impl Checkpoints for Raft {
         self.state_machine.store.clone()
     }
 
-    /// Takes a checkpoint that begins from now on, one for all who ask before it does.
+    /// Takes a checkpoint that starts after this call. All requests made before it starts share it.
     fn save(&self, callback: impl FnOnce(Result<(), String>) + 'static) {
         let callbacks = &self.state_machine.saves.callbacks;
         callbacks.borrow_mut().push(Box::new(callback));
@@ -190,8 +188,8 @@ mod tests {
     fn one_checkpoint_at_a_time() {
         let background = Save::Background { schedule: false };
         let schedule = Save::Background { schedule: true };
-        // What runs, what is asked for, how the answer at once begins (empty: there is none), whether a
-        // checkpoint begins.
+        // The running checkpoint, the request, a prefix of the immediate reply (empty if none), and whether a
+        // checkpoint starts.
         for (running, kind, status, starts) in [
             (None, background, "Background saving started", true),
             (None, Save::Foreground, "", true),
@@ -231,7 +229,7 @@ mod tests {
             assert!(is_expected, "{running:?} {kind:?}: {text:?}");
             assert_eq!(started, starts, "{running:?} {kind:?}");
         }
-        // The node's own counts, and one that waits is enough.
+        // An automatic checkpoint counts as running, and at most one is scheduled.
         let saves = Saves::default();
         assert!(saves.admit(background, true).is_err());
         let again = [(); 2].map(|()| saves.admit(schedule, true).map(|(_, starts)| starts));

@@ -17,10 +17,10 @@ use super::Raft;
 
 const MIB: u64 = 1024 * 1024;
 
-/// What a node's room for a script follows from, in bytes.
+/// The inputs to a node's script memory limit. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 struct Host {
-    /// Of the machine or the cgroup; 0 if unknown.
+    /// The memory of the machine or the cgroup; 0 if unknown.
     memory: u64,
     /// 0 if there is none.
     maxmemory: u64,
@@ -43,7 +43,8 @@ impl Host {
             bytes = bytes.min(self.maxmemory.max(SCRIPT_MEMORY_CAP_BYTES_MIN));
         }
         if let Some(free) = self.address_space {
-            // It changes with every mapping: a power of two keeps that out of the log.
+            // Free address space changes with every mapping. Rounding to a power of two keeps that noise out of the
+            // log.
             bytes = bytes.min(1 << (free / parts).max(1).ilog2());
         }
         match bytes < SCRIPT_MEMORY_BYTES_DEFAULT as u64 {
@@ -57,7 +58,7 @@ impl Host {
 #[derive(Debug)]
 pub struct ScriptMemory {
     shards: usize,
-    /// The last that could be read.
+    /// The last successful reading.
     address_space: Cell<Option<u64>>,
 }
 
@@ -93,8 +94,8 @@ impl ScriptMemory {
 }
 
 impl Raft {
-    /// Adds this node's room for a script to `change`, if the catalog has another figure. A change that raises the
-    /// cluster to version 3 takes it along, so that no script comes in between.
+    /// Adds this node's script memory limit to `change`, if the catalog's differs. A change that raises the cluster to
+    /// version 3 includes it, so that no script runs in between.
     pub fn report_script_memory(&self, catalog: &Catalog, change: &mut Change) {
         if change.version().unwrap_or(catalog.version()) < version::THIRD {
             return;
@@ -110,7 +111,7 @@ impl Raft {
         }
     }
 
-    /// Whether the catalog has this node's room for a script, or cannot get it now because the disk is full.
+    /// Whether the catalog has this node's script memory limit, or cannot get it now because the disk is full.
     pub(super) fn has_reported_script_memory(&self, catalog: &Catalog) -> bool {
         let mut change = Change::default();
         self.report_script_memory(catalog, &mut change);

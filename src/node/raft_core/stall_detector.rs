@@ -10,13 +10,13 @@ use std::time::Duration;
 use crate::node::cluster::conditions::{Conditions, Transition, format_repeats};
 use crate::node::cluster::event_log::{Line, format_duration};
 
-/// The calling thread's: ns that it ran, ns that it waited for a CPU, and how often it ran.
+/// The calling thread's run time in ns, its time waiting for a CPU in ns, and its number of time slices.
 const SCHEDSTAT_PATH: &str = "/proc/thread-self/schedstat";
 
-/// A node that did nothing for so long though it had to look around ten times a second was halted.
+/// A mostly idle gap this long between two ticks means that the process was halted.
 const HALTED_MS_MIN: u64 = 1000;
 
-/// What a thread had done by a moment, in ms.
+/// A thread's cumulative scheduler times at one instant.
 #[derive(Debug, Clone, Copy, Default)]
 struct SchedSample {
     at_ms: u64,
@@ -32,7 +32,7 @@ enum Stall {
 
 /// Lives on the Raft core.
 pub struct StallDetector {
-    /// `None` where the kernel does not say.
+    /// `None` if the kernel does not provide the file.
     schedstat: Option<File>,
     election_ms: u64,
     last: Option<SchedSample>,
@@ -40,7 +40,7 @@ pub struct StallDetector {
 }
 
 impl StallDetector {
-    /// Of the calling thread. `election` is the shortest time without a leader before an election.
+    /// Monitors the calling thread. `election` is the minimum election timeout.
     pub fn new(election: Duration) -> StallDetector {
         StallDetector {
             // Threads are not simulated.
@@ -53,7 +53,7 @@ impl StallDetector {
         }
     }
 
-    /// What there is to tell. To be called about ten times a second, on the thread that made it.
+    /// Returns the warnings to log. Call it about ten times a second, on the monitored thread.
     pub fn poll(&mut self, now_ms: u64) -> Vec<Line> {
         let sample = self.schedstat.as_ref().and_then(|file| read(file, now_ms));
         sample.map_or(Vec::new(), |sample| self.update(sample))

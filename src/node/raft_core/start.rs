@@ -1,4 +1,4 @@
-//! Starting a node's Raft core: what its disk keeps, its group, its place in the cluster.
+//! Starts and stops a node's Raft core: its storage, its Raft group and its cluster membership.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::path::Path;
@@ -50,13 +50,11 @@ use super::step_down::StepDown;
 use super::timed_log::{StageTimers, TimedLog};
 use super::{Raft, degraded};
 
-/// Seed of the tables' order. One for all nodes, so that a cursor of SCAN, and a slice whose digest
-/// is taken, mean the same on each.
+/// Seed of the hash tables' order. It is the same on all nodes, so that `SCAN` cursors and digest slices are too.
 pub const SEED: u64 = 0x5EED_0F9A_7E5C_A95E;
 
-/// Whether log and checkpoint make one history: what a checkpoint holds was in the log before, and
-/// goes from the log only then. One that another node sent was not: until the log behind it is
-/// forgotten, the log ends anywhere before it.
+/// Checks that the log and the checkpoint leave no gap: the log must start at or before the checkpoint's index, and
+/// reach it. After a received checkpoint, the log `may_be_shorter` until it is purged.
 fn check_contiguous(
     log: &dyn Log,
     checkpoint_index: u64,
@@ -82,8 +80,7 @@ fn check_contiguous(
     Err(Fatal::Corrupt { what })
 }
 
-/// Opens the log, and refuses one that does not go with the checkpoint. Tells with it whether
-/// acknowledged entries may be lost.
+/// Opens the log and checks it against the checkpoint. Also returns whether acknowledged entries may be lost.
 pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, bool), Fatal> {
     let backend = match config.log_backend() {
         LogBackend::Segment => log::Backend::Segment,
@@ -99,7 +96,7 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     };
     let mut logged_tenth = 0;
     let mut progress = |progress: log::Progress| {
-        // A line for every tenth.
+        // Log progress every 10 %.
         let tenth = progress.bytes_done * 10 / progress.bytes_total.max(1);
         if tenth > logged_tenth {
             logged_tenth = tenth;
@@ -115,17 +112,17 @@ pub(super) fn open_log(config: &Config, store: &Store) -> Result<(Rc<dyn Log>, b
     let (log, recovery) = log::open(&directory, backend, log_options, &mut progress)?;
     let newest = store.newest();
     let checkpoint_index = newest.as_ref().map_or(0, |meta| meta.origin.index);
-    // Only a machine crash takes the end of a log.
+    // Only a machine crash can lose the tail of a log.
     let received = newest.is_some_and(|meta| meta.received);
-    // What a witness takes over of another node's is a place, which counts as its own.
+    // A witness stores an installed position as a local checkpoint, which is not marked as received.
     let is_ahead = received || config.is_witness();
     let may_be_shorter = (recovery.boot_changed || is_ahead) && !log_is_new;
     check_contiguous(&*log, checkpoint_index, may_be_shorter, config.dir())?;
     Ok((log, recovery.acknowledged_may_be_lost))
 }
 
-/// Refuses a node that has a past and does not know who it was, or whom it voted for: fjall takes a
-/// damaged row of its journal for the torn end of it, and drops all from there on.
+/// Rejects a node that has data but lacks its id or its vote. That can happen because fjall treats a corrupt journal
+/// row as a torn tail, and drops everything from there on.
 pub(super) fn check_meta_complete(
     meta: &Meta,
     log: &dyn Log,
@@ -136,7 +133,7 @@ pub(super) fn check_meta_complete(
     let last_term = last_term.max(store.newest().map(|meta| meta.origin.term));
     let missing = match last_term {
         Some(_) if meta.get(membership::NODE_ID).is_none() => "this node's id",
-        // What a group begins with is logged in term 0, before the first vote.
+        // The initial membership is logged in term 0, before the first vote.
         Some(1..) if meta.get(VOTE).is_none() => "the vote",
         _ => return Ok(()),
     };
@@ -144,7 +141,7 @@ pub(super) fn check_meta_complete(
     Err(Fatal::Corrupt { what })
 }
 
-/// What a node's disk keeps between its starts.
+/// A node's opened storage.
 pub struct PersistentState {
     pub log: Rc<dyn Log>,
     /// Acknowledged entries may be missing from the log, by a crash before this start.
@@ -160,7 +157,7 @@ pub async fn start_raft(
     store: Arc<Store>,
     parker: Parker,
 ) -> Result<Raft, Fatal> {
-    // Said before anything is opened.
+    // Report a bad address before opening any files.
     membership::advertised_address(config)?;
     let (log, may_have_lost) = open_log(config, &store)?;
     let meta = Rc::new(Meta::open(&config.dir().join("meta"))?);
@@ -178,7 +175,7 @@ pub async fn start_raft(
 }
 
 impl PersistentState {
-    /// Checks that a node may start on this. Returns whether it is empty.
+    /// Checks that a node may start from this state. Returns whether it is empty.
     fn check_startable(&self, config: &Config) -> Result<bool, Fatal> {
         let (log, store) = (&*self.log, &self.store);
         check_meta_complete(&self.meta, log, store, config.dir())?;
@@ -187,7 +184,7 @@ impl PersistentState {
     }
 }
 
-/// Starts the group on what the disk keeps, and enters the cluster.
+/// Starts the Raft group on opened storage, and bootstraps or joins the cluster.
 pub async fn start_raft_on(
     config: &Config,
     layout: Layout,
@@ -293,12 +290,12 @@ impl Raft {
     }
 }
 
-/// Whether another thread speaks for a busy core. In a simulation there is none that could.
+/// Whether the Raft core also serves clients, and so needs a heartbeat thread. The simulator has no such thread.
 fn is_core_shared(layout: Layout) -> bool {
     !layout.dedicated && !cfg!(feature = "sim")
 }
 
-/// What nodes tell each other beside the log: messages, and changes of eventual databases.
+/// Creates the services that bypass the log: the pub/sub relay and the exchange for eventual databases.
 fn peer_services(
     group: &Group,
     transport: &Transport,
@@ -314,7 +311,7 @@ fn peer_services(
     )
 }
 
-/// What looks for other nodes, where the settings say how.
+/// Starts peer discovery, if `discover` is set.
 fn start_discovery(
     config: &Config,
     local: &Option<NodeAddress>,
@@ -328,7 +325,7 @@ fn timed(log: Rc<dyn Log>, timers: Rc<StageTimers>) -> Rc<dyn Log> {
     Rc::new(TimedLog { log, timers })
 }
 
-/// The loss that the log told of is kept elsewhere by now.
+/// Clears the log's record of a possible loss, once the meta store has taken it over.
 pub(super) fn clear_loss_marker(log: &dyn Log) -> Result<(), Fatal> {
     let marked = log.acknowledge_loss();
     marked.map_err(|error| Fatal::Setup(format!("cannot write the shutdown marker: {error}")))
@@ -352,7 +349,7 @@ fn group_options(
     }
 }
 
-/// Listens for peers, where the node is reached by them.
+/// Listens for peers, if the node has a peer address.
 pub(super) async fn listen(
     config: &Config,
     node_id: u64,
@@ -397,7 +394,7 @@ pub(super) async fn listen(
     Ok(Some(transport))
 }
 
-/// Whom the node takes for one of its cluster.
+/// The settings for authenticating peers.
 pub fn admission(config: &Config) -> Admission {
     Admission {
         secret: config.cluster_secret().as_bytes().into(),
@@ -412,8 +409,8 @@ fn is_sole_member(group: &Group) -> bool {
     matches!(&state.members[..], [only] if only.member.id == state.node_id)
 }
 
-/// Set once the node may serve. One that is alone has to have applied all that its log holds; a
-/// member of a cluster asks the leader before each read that must be new.
+/// Returns a flag that is set once the node may serve. A standalone node must first apply its whole log. A cluster
+/// member may serve at once, because its linearizable reads get a read index.
 fn recovered_flag(group: &Group, parker: &Parker) -> Rc<Cell<bool>> {
     let recovered = Rc::new(Cell::new(false));
     if !is_sole_member(group) {

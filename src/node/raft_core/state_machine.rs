@@ -44,20 +44,20 @@ pub struct StateMachine {
     pub map: Rc<RefCell<GroupMap>>,
     /// Where the map is kept across restarts.
     meta: RefCell<Weak<Meta>>,
-    /// Shards that have not captured their part of the checkpoint under way, and who waits.
+    /// The capture phase of the running checkpoint.
     capturing: RefCell<Option<Capturing>>,
     /// A checkpoint that another node sends.
     pub incoming: Incoming,
     pub saves: Saves,
-    /// Servers of Redis that follow this node.
+    /// This node's Redis replicas.
     pub replicas: Rc<Replicas>,
-    /// A checkpoint is being made, from its beginning to its end.
+    /// A local checkpoint is running.
     writing: Cell<bool>,
     pub shards: usize,
     pub seed: u64,
     pub status: RefCell<CheckpointStatus>,
     timers: Rc<StageTimers>,
-    /// There is no state: of a checkpoint only the place counts.
+    /// A witness has no data, so only a checkpoint's log position matters.
     pub is_witness: Cell<bool>,
     /// The log that a checkpoint must not get ahead of. Unset on a witness, whose checkpoints may.
     log: Option<Weak<dyn Log>>,
@@ -66,7 +66,7 @@ pub struct StateMachine {
 struct Capturing {
     pending_shards: usize,
     failed: Option<String>,
-    /// Gone when the checkpoint was given up: the shards find that out.
+    /// Dropped to abort the checkpoint, which the shards then detect.
     writer: Option<Writer>,
     done: oneshot::Sender<Result<Writer, String>>,
 }
@@ -79,13 +79,13 @@ pub struct CheckpointStatus {
     pub last_failed: bool,
     pub growth: Growth,
     pub complete: u64,
-    /// Of these none: another node's that took the place of the state.
+    /// Checkpoints installed from other nodes. Not included in `complete`.
     pub installed: u64,
     pub last_index: u64,
 }
 
 impl StateMachine {
-    /// `seed` fixes the order of the tables. Begins behind the store's newest checkpoint.
+    /// `seed` fixes the order of the tables. Starts after the store's newest checkpoint.
     pub fn new(
         sequencer: Rc<Sequencer>,
         store: Arc<Store>,
@@ -154,34 +154,34 @@ impl StateMachine {
                 (Some(_), Some(reason)) => Err(reason),
                 (Some(writer), None) => Ok(writer),
             };
-            // Nobody waits any more when the group was stopped.
+            // The receiver is dropped if the group has stopped.
             let _ = ended.done.send(result);
         }
     }
 
-    /// Whether a checkpoint of the node's own is under way.
+    /// Whether a local checkpoint is running.
     pub fn is_writing(&self) -> bool {
         self.writing.get()
     }
 
-    /// Ends the shards' part of a checkpoint early. What is only being written goes on to its end.
+    /// Aborts a checkpoint that is still capturing. One that is past that phase runs to completion.
     pub fn abort_capture(&self) {
         if let Some(capture) = &mut *self.capturing.borrow_mut() {
             capture.writer = None;
         }
     }
 
-    /// The state is that of another node's checkpoint.
+    /// Records that another node's checkpoint at `index` was installed.
     pub fn record_install(&self, index: u64) {
         let mut status = self.status.borrow_mut();
         status.last_index = index;
         status.installed += 1;
         status.growth.reset();
-        // One that gave way has not failed.
+        // A local checkpoint that was aborted for the install does not count as failed.
         status.last_failed = false;
     }
 
-    /// Other nodes' checkpoints that took the place of this node's state.
+    /// The number of checkpoints installed from other nodes.
     pub fn installed(&self) -> u64 {
         self.status.borrow().installed
     }
@@ -192,7 +192,7 @@ impl StateMachine {
         is_splitting(&self.membership.borrow())
     }
 
-    /// Waits until a checkpoint may begin.
+    /// Waits until a checkpoint may start.
     async fn wait_until_allowed(&self) -> io::Result<()> {
         let started = CoreInstant::now();
         self.wait_for_store().await?;
@@ -246,7 +246,7 @@ impl StateMachine {
         self.meta.replace(Rc::downgrade(meta));
     }
 
-    /// Makes the map of the groups durable: a restart does not meet the splits that a checkpoint covers.
+    /// Makes the map of the groups durable: a restart does not replay the splits that a checkpoint covers.
     async fn sync_map(&self) -> io::Result<()> {
         let (meta, seeds) = (self.meta.borrow().upgrade(), self.map.borrow().seeds());
         let has_groups = !self.map.borrow().is_empty();
@@ -286,16 +286,16 @@ impl StateMachine {
     }
 }
 
-/// A checkpoint of the node's own is under way, until this is dropped.
+/// Marks a local checkpoint as running until it is dropped.
 struct CheckpointGuard<'j> {
     state_machine: &'j StateMachine,
-    /// What the log had grown by: it counts again where the checkpoint comes to nothing.
+    /// The log growth that the checkpoint covers, which is restored if it fails.
     covered_bytes: u64,
     is_complete: bool,
 }
 
 impl<'j> CheckpointGuard<'j> {
-    /// `None` where one is under way already.
+    /// Returns `None` if a checkpoint is already running.
     fn acquire(state_machine: &'j StateMachine) -> Option<CheckpointGuard<'j>> {
         if state_machine.writing.replace(true) {
             return None;

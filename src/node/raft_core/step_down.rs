@@ -1,4 +1,4 @@
-//! A node's last moments in its cluster: it leaves the lead to another one before it stops.
+//! Graceful shutdown: a node transfers leadership and finishes proxied requests before it stops.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -8,13 +8,13 @@ use crate::rt::{self, Parker};
 
 use super::Raft;
 
-/// How often a node looks whether it has answered everybody.
+/// How often to check for pending proxied requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long an answer may take from there to the network.
+/// Time allowed for the last response to reach the network.
 const FLUSH_DELAY: Duration = Duration::from_millis(20);
 
-/// How far a node has come with that.
+/// The progress of stepping down.
 #[derive(Default)]
 pub struct StepDown {
     has_started: Cell<bool>,
@@ -22,15 +22,15 @@ pub struct StepDown {
 }
 
 impl Raft {
-    /// Readies the node for its end, see [`Group::leave`](crate::raft::Group::leave). To be called again and
-    /// again: answers whether it is ready. `parker` is woken when it is.
+    /// Prepares the node for shutdown, see [`Group::leave`](crate::raft::Group::leave). Poll it until it returns true;
+    /// `parker` is woken at that point.
     pub fn leave(&self, parker: &Parker) -> bool {
         if !self.step_down.has_started.replace(true) {
             let (group, parker) = (self.group.clone(), parker.clone());
             let (is_done, sequencer) = (self.step_down.is_done.clone(), self.sequencer.clone());
             rt::spawn(async move {
                 group.prepare_shutdown().await;
-                // Nobody else can tell other nodes' clients what became of what they asked here.
+                // Only this node can report the outcome of the requests that were proxied to it.
                 while sequencer.has_proxied() {
                     while sequencer.has_proxied() {
                         rt::sleep(POLL_INTERVAL).await;

@@ -1,5 +1,4 @@
-//! A log that measures how long it takes to do what it is asked: for the stages of a write in `INFO` and
-//! `LATENCY STAGES`.
+//! A log wrapper that times appends, for the write stages in `INFO` and `LATENCY STAGES`.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -13,11 +12,11 @@ use crate::clock;
 use crate::log::{Done, Log, Position, Record, forward_to_log};
 use crate::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
 
-/// Stages of entries, measured on the Raft core.
+/// Latencies of an entry's stages, measured on the Raft core.
 #[derive(Default)]
 pub struct StageTimers {
     pub stages: RefCell<Stages>,
-    /// Writes of the log that took at least `slow_ms_min`; 0: none is kept.
+    /// Log writes that took at least `slow_ms_min`. A threshold of 0 disables this.
     pub events: RefCell<LatencyEvents>,
     pub slow_ms_min: Cell<u64>,
     /// When the log last reported an append as done.
@@ -25,7 +24,7 @@ pub struct StageTimers {
 }
 
 impl StageTimers {
-    /// Notes how long a stage took.
+    /// Records how long a stage took.
     pub fn record(&self, stage: Stage, since: Instant) {
         let ns = since.elapsed().as_nanos() as u64;
         self.stages.borrow_mut().record(stage, ns);
@@ -36,7 +35,7 @@ impl StageTimers {
         }
     }
 
-    /// The group committed an entry: as long after the log was done with it as this took.
+    /// Records the time from the last completed append to this commit.
     pub fn committed(&self) {
         if let Some(done) = self.done.take() {
             self.record(Stage::Commit, done);

@@ -10,7 +10,7 @@ use crate::raft::{Applier, Role, display_term};
 use super::Raft;
 
 impl Raft {
-    /// Where the leader before was reached, and where the present one is, once for each that takes over.
+    /// Returns the previous and the new leader's address, once per leader change.
     pub fn take_leader_change(&self) -> Option<[NodeAddress; 2]> {
         let leader = self.group.leader()?;
         if self.last_leader.borrow().as_ref() == Some(&leader) {
@@ -21,13 +21,13 @@ impl Raft {
         Some([address_of(&before), address_of(&leader)])
     }
 
-    /// How long heartbeats to each node took, there and back.
+    /// Heartbeat round-trip times by node.
     pub fn round_trips(&self) -> Vec<(u64, Histogram)> {
         let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
         rpc.map_or(Vec::new(), |rpc| rpc.transport.round_trips())
     }
 
-    /// The cluster's id, unless another one was asked for.
+    /// The cluster id, unless `DEBUG CHANGE-REPL-ID` has overridden it.
     fn effective_replication_id(&self) -> u64 {
         let overridden = self.replication_id.get();
         overridden.unwrap_or_else(|| self.cluster_id.known())
@@ -49,7 +49,7 @@ impl Raft {
         let is_leader = state.role == Role::Leader;
         let rpc = self.cluster.as_ref().map(|cluster| &cluster.rpc);
         let members = state.members.iter().map(|member| {
-            // Followers hear of their leader only.
+            // A follower is in contact only with its leader.
             let is_tracked = is_leader || state.leader == Some(member.member.id);
             MemberView {
                 id: member.member.id,

@@ -1,7 +1,7 @@
-//! `ACL ..`, `AUTH`: who connections are, and who there is. What users may do: `admit.rs`.
+//! `ACL` and `AUTH`: authentication and user management. `admit.rs` checks permissions.
 //!
-//! A change of users is a write like any other. Its rules are looked at here first, with the users as this node
-//! knows them, so that the log holds none that is wrong, and no password in clear text.
+//! A change of users is an ordinary write. Its rules are first validated here against this node's users, so that the
+//! log holds no invalid rule and no clear-text password.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ fn arity_error(args: Args<'_>) -> Error {
     ))
 }
 
-/// Answers what this node knows of the users, behind what the connection has changed itself.
+/// Replies from this node's users, once the connection's earlier changes have completed.
 fn reply_after_pending(
     client: &mut Client,
     build_reply: impl FnOnce() -> Result<Reply<'static>, Error>,
@@ -97,8 +97,8 @@ fn auth(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
     }
 }
 
-/// Has a connection be the user of this name. Where the password is wrong it is answered later, and
-/// nothing else of it is answered before; the error says how it goes on.
+/// Authenticates a connection as user `name`. A wrong password gets a delayed reply, which also holds back later
+/// replies. `Err` carries the flow that the caller must return.
 pub(super) fn log_in(
     engine: &mut Engine,
     client: &mut Client,
@@ -106,7 +106,7 @@ pub(super) fn log_in(
     name: &[u8],
     password: &[u8],
 ) -> Result<(), Flow> {
-    // One try after the other.
+    // One attempt at a time.
     if client.has_remote() {
         return Err(Flow::Wait);
     }
@@ -114,7 +114,7 @@ pub(super) fn log_in(
         let flow = engine.await_users(client);
         return Err(flow.unwrap_or_else(|| reply_now(client, Err(engine.no_users_yet()))));
     }
-    // For any name, so that the time it takes does not tell which ones there are.
+    // Hash even for an unknown name, so that timing does not reveal which users exist.
     let password = Password::of(password);
     let user = engine.users.get(name);
     if let Some(user) = user.filter(|user| user.takes(&password)) {
@@ -153,12 +153,12 @@ fn change_users(
     Flow::Continue
 }
 
-/// Whether a change of users of this connection has to wait: what it changed before is to be known here.
+/// Whether a change of users must wait, for capacity or until the connection's earlier changes are applied locally.
 pub(super) fn is_busy(engine: &Engine, client: &Client) -> bool {
     !engine.has_capacity() || client.has_ordered() || client.has_remote()
 }
 
-/// `CONFIG SET requirepass`: the default user's only password; where it is empty, none is needed.
+/// `CONFIG SET requirepass`: replaces the default user's passwords. An empty one means `nopass`.
 pub(super) fn set_password(
     engine: &mut Engine,
     client: &mut Client,
@@ -283,7 +283,7 @@ fn save(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     reply_now(client, saved.map(|()| Reply::Ok))
 }
 
-/// Entries that `ACL LOG` shows without a word.
+/// The default count of `ACL LOG`.
 const LOG_ENTRIES: usize = 10;
 
 /// `ACL LOG [count | RESET]`

@@ -29,7 +29,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("command|info", describe),
     ("command|list", describe),
     ("config|get", |engine, client, request| {
-        // Behind what this connection has set.
+        // Wait for this connection's earlier `CONFIG SET`.
         if client.has_ordered() || client.has_remote() {
             return Flow::Wait;
         }
@@ -153,7 +153,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
             ))),
         );
     }
-    // Each core makes the change on its own copy: two at once do not undo each other.
+    // Each core applies the change to its own copy, so concurrent changes do not overwrite each other.
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
     let words: Vec<String> = request.args.iter_from(2).map(text).collect();
     let pairs = words.chunks_exact(2);
@@ -167,7 +167,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     if acl::is_busy(engine, client) {
         return Flow::Wait;
     }
-    // What belongs to this node is done by the time that the log has the rest.
+    // The node-local settings are applied by the time that the log commits the rest.
     if has_local_changes {
         let queries = to_each_core(0..engine.layout.cores, query);
         engine.scatter_gather.scatter(
@@ -195,7 +195,7 @@ fn config_set(engine: &mut Engine, client: &mut Client, request: Request<'_>) ->
     }
 }
 
-/// `CONFIG SET` of what belongs to the whole cluster: a write like any other.
+/// `CONFIG SET` of cluster-wide settings, which is an ordinary write.
 fn set_cluster_wide(
     engine: &mut Engine,
     client: &mut Client,

@@ -1,16 +1,16 @@
-//! Who is let in: the one place that is asked before a command is taken.
+//! Admission: all checks that a command must pass before it runs.
 //!
-//! It is asked for what a connection sends, also for what it queues between MULTI and EXEC, and for
-//! the command inside a WITH. Where nothing is to be looked at it costs four comparisons.
+//! They apply to every request, including commands queued in `MULTI` and the command inside a `WITH`. The fast path
+//! costs four comparisons.
 //!
-//! - A connection with too many open replies waits.
-//! - What the user of a connection may not do is refused.
+//! - A connection with too many pending replies waits.
+//! - A command that the user's ACL does not permit is rejected.
 //! - A node that has not heard from its cluster lets requests wait, and then answers `-LOADING`.
-//! - A request that a pause holds back stays in its connection's input, within the bounds of that,
-//!   and comes again when the pause ends. A transaction that has begun comes to its end.
-//! - Where memory is full, what needs room is refused, or waits while memory is being freed.
-//! - A command that the cluster does not speak yet is refused: no older node may meet it in the log.
-//! - A follower that does not forward names the leader; so does a witness, for all that needs data.
+//! - A paused request stays in its connection's bounded input buffer, and is retried when the pause ends. A transaction
+//!   that has started executing runs to completion.
+//! - If memory is full, a command that needs memory is rejected, or waits while memory is being freed.
+//! - A command that needs a newer cluster version is rejected, so that no older node finds it in the log.
+//! - A follower in redirect mode replies with the leader's address. So does a witness, for commands that need data.
 
 use crate::catalog::{Phase, version};
 use crate::client::{Client, Flow};
@@ -29,22 +29,22 @@ use crate::slot::slot_of;
 
 use super::dispatch::is_eventual;
 
-/// After how many ms a further connection that speaks HTTP is worth a line, as Redis.
+/// Minimum interval between warnings about HTTP requests, as in Redis.
 const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
 const LOADING: Error = Error::fixed("LOADING a full sync from the source is in progress");
 
 const NO_AUTH: Error = Error::fixed("NOAUTH Authentication required.");
 
-/// Said while nobody has told this node who the cluster's users are.
+/// The error while this node does not know the cluster's users.
 const NO_USERS_YET: &str =
     "LOADING this node has not heard from its cluster yet and does not know the ACL users";
 
-/// Said to a user who has logged in, while the node has neither a checkpoint nor a leader.
+/// The error for an authenticated user, while the node has neither a checkpoint nor a leader.
 const NO_DATA_YET: &str = "LOADING this node has not heard from its cluster since it started";
 
 impl Engine {
-    /// The command that `resolved` names, if it may be taken here and now; else what its connection does.
+    /// Returns the resolved command if it may run now, or else the flow that its connection must take.
     #[inline]
     pub(super) fn admit(
         &mut self,
@@ -53,7 +53,7 @@ impl Engine {
         args: Args<'_>,
     ) -> Result<&'static Spec, Flow> {
         match resolved {
-            // Also what needs no log is answered behind the replies that do.
+            // Even immediate replies queue after pending ones, so they count towards the limit.
             _ if client.is_full() => Err(Flow::Wait),
             Ok(spec) if client.session.login.is_unrestricted() => match self.admission.is_open() {
                 true => Ok(spec),
@@ -67,7 +67,7 @@ impl Engine {
                 None if self.admission.is_open() => Ok(spec),
                 None => self.admit_slow_path(client, spec, args),
             },
-            // A line of an HTTP request, and no command.
+            // A line of an HTTP request.
             Err(_) if args.is(0, "post") || args.is(0, "host:") => Err(self.refuse_http(client)),
             Err(error) => Err(self.refuse(client, error.clone())),
         }
@@ -97,11 +97,11 @@ impl Engine {
         if let Some(error) = self.too_many_arguments(spec, args) {
             return Err(self.refuse(client, error));
         }
-        // It waits for no leader, and has its own account of the memory.
+        // An eventual database needs no leader, and checks memory itself.
         if self.eventual.has(client.session.db) && is_eventual(spec) {
             return Ok(spec);
         }
-        // Memory and leadership are another group's to check.
+        // The owning group checks memory and leadership.
         if self.catalog.is_partitioned() && !self.runs_here(placement(spec, args)) {
             return Ok(spec);
         }
@@ -111,7 +111,7 @@ impl Engine {
         if self.awaits_memory(client, spec) {
             return Err(Flow::Wait);
         }
-        // What a script calls is looked at when it runs.
+        // A script's calls are checked when it runs.
         if spec.flags.has(Flags::DENYOOM) && self.is_memory_full() {
             return Err(self.refuse(client, Error::OUT_OF_MEMORY));
         }
@@ -138,7 +138,7 @@ impl Engine {
                 spec.flags.has(Flags::DENYOOM) || (spec.group == Group::Scripting && spec.writes())
             }
         };
-        // Asked before the usage: freeing may end between the two.
+        // Check this before the usage, because freeing may finish between the two.
         let may_free_soon = may_grow && self.admission.oom.may_free_soon();
         if !may_grow || !self.is_memory_full() {
             return false;
@@ -168,19 +168,17 @@ impl Engine {
         })
     }
 
-    /// What is not for clients while the cluster follows another server: writes, and reads while that one's
-    /// data comes.
+    /// The error for a write while the cluster replicates from a source, or for a read during the full sync.
     fn replica_mode_error(&self, spec: &Spec) -> Option<Error> {
         let phase = self.admission.source_phase()?;
         if spec.flags.has(Flags::WRITE) && !may_write(spec) {
-            // A follower may not have heard yet that the source was left: the log refuses what is to be refused.
+            // A follower may not know yet that replication has ended, so it leaves the check to the log.
             return self.leads().then_some(READ_ONLY);
         }
         let reads_keys = matches!(spec.route, Route::Read | Route::ReadAll(_));
         (phase == Phase::Loading && reads_keys).then_some(LOADING)
     }
 
-    /// Whether a pause holds this request back.
     fn is_paused_for(&self, client: &Client, spec: &Spec) -> bool {
         let writes = || match &client.session.transaction {
             Some(transaction) => spec.name == "exec" && transaction.writes,
@@ -188,11 +186,11 @@ impl Engine {
         };
         let pause = self.admission.pause();
         let is_held = pause.is_some_and(|pause| pause.all || writes());
-        // A replica that is not heard would be cut off.
+        // Pausing a replica's acknowledgements would get it disconnected.
         is_held && !client.session.is_executing() && client.replica.is_none()
     }
 
-    /// Why a command cannot be taken before the cluster's version has risen, where that is so.
+    /// The error for a command that needs a newer cluster version.
     fn version_error(&self, spec: &Spec) -> Option<Error> {
         let version = self.catalog.version();
         (spec.version > version).then(|| {
@@ -204,9 +202,8 @@ impl Engine {
         })
     }
 
-    /// Where a follower that does not forward sends a client with a command on keys. While no
-    /// leader is known there is nowhere to send it: what comes then waits for one as elsewhere, and
-    /// is carried out.
+    /// The `MOVED` error of a follower in redirect mode, for a command with keys. While no leader is known there is
+    /// none: the command waits for a leader and is then forwarded.
     fn moved_to_leader(&self, client: &Client, spec: &Spec, args: Args<'_>) -> Option<Error> {
         if !self.admission.redirects() {
             return None;
@@ -230,7 +227,7 @@ impl Engine {
         first
     }
 
-    /// What a witness says to who wants keys, or anything else that the log makes.
+    /// A witness's error for a command that needs replicated data.
     fn witness_error(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
         let needs_data = spec.route != Route::Session || !matches!(spec.keys, Keys::None);
         if !self.admission.is_witness() || !needs_data {
@@ -245,8 +242,8 @@ impl Engine {
         Some(Error::new(text))
     }
 
-    /// Closes a connection that speaks HTTP, without a word: any web page can have its visitor's
-    /// browser send commands in the body of a request, but not without these words before them.
+    /// Closes a connection that sent HTTP, without a reply. A web page can make a browser send commands in a request
+    /// body, but only after `POST` or `Host:`.
     #[cold]
     fn refuse_http(&mut self, client: &Client) -> Flow {
         if self.now_ms.saturating_sub(self.admission.http_logged_ms) > HTTP_LOG_INTERVAL_MS {
@@ -260,8 +257,8 @@ impl Engine {
         Flow::Close
     }
 
-    /// Why a request may not be carried out for its connection, which may not do everything, or has asked for
-    /// nothing before.
+    /// Checks authentication and ACL rules for a restricted or new connection. Returns the error if the request is
+    /// denied.
     pub(super) fn check_access(
         &mut self,
         client: &mut Client,
@@ -310,8 +307,8 @@ impl Engine {
         is_stale.then(|| self.loading(NO_DATA_YET))
     }
 
-    /// Of a request whose user nobody knows yet: it waits while the node may still hear from its cluster, as a
-    /// write waits for a leader. None where it has waited long enough.
+    /// Makes a request wait while the node does not know the users yet, as a write waits for a leader. Returns `None`
+    /// once the users are known or the startup timeout has passed.
     pub(super) fn await_users(&self, client: &mut Client) -> Option<Flow> {
         client.is_postponed = !self.knows_users() && self.is_starting();
         client.is_postponed.then_some(Flow::Wait)
@@ -321,7 +318,7 @@ impl Engine {
         clock::monotonic_ms().saturating_sub(self.startup.serving_since_ms) < BATCH_TIMEOUT_MS
     }
 
-    /// Whether anybody can be authenticated: see `user_source`. A single node decides that itself.
+    /// Whether clients can be authenticated: see `user_source`. A standalone node always knows its users.
     pub(super) fn knows_users(&self) -> bool {
         self.are_users_known || !self.status.has_peers()
     }
@@ -363,8 +360,7 @@ impl Engine {
         !login.is_unrestricted() && login.needs_auth(user)
     }
 
-    /// Looks at queued commands once more now that `EXEC` has come: each that is not allowed any more answers
-    /// with an error, in its place.
+    /// Checks the ACL rules of the queued commands again at `EXEC`, and replaces each denied command with its error.
     #[cold]
     pub(super) fn recheck_queued(&mut self, client: &Client, transaction: &mut Transaction) {
         let Some(user) = client.session.login.user().cloned() else {
@@ -403,8 +399,8 @@ pub(super) fn context_of(client: &Client) -> &'static str {
     }
 }
 
-/// What anybody may ask of a node that is not part of its cluster yet: how it is, and nothing that changes
-/// anything, or that tells of keys once there are some.
+/// Whether a command is allowed before the node has heard from its cluster. Such a command neither changes the node nor
+/// reveals keys later.
 fn is_allowed_while_loading(spec: &Spec) -> bool {
     let is_guarded = spec.flags.has(Flags::ADMIN)
         || spec.flags.has(Flags::PUBSUB)

@@ -1,7 +1,7 @@
 //! Blocking commands, from the request to the timeout or wake-up. The shard keeps the waiters (`shard/waiting`).
 //!
-//! They run like any other command; until one is answered, its connection takes nothing else. If a connection repeats
-//! a command that had to wait, it first checks by a read whether it has to wait again, so idle workers that poll
+//! They run like any other command, but a connection accepts no further request until the reply. If a connection
+//! repeats a command that blocked, it first checks with a read whether it would block again, so idle workers that poll
 //! every second write nothing to the log.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,7 +23,7 @@ use crate::shard::{Shard, UnblockReason, WaiterId, WaiterRetry};
 use super::dispatch::Target;
 
 impl Engine {
-    /// A command that may wait.
+    /// Dispatches a command that may block.
     #[cold]
     pub(super) fn block(
         &mut self,
@@ -32,7 +32,7 @@ impl Engine {
         durability: Option<Durability>,
     ) -> Flow {
         let Request { id, spec, args } = request;
-        // Who tracks is told of changes behind the replies that it awaits. This one may never come.
+        // A tracking client's invalidations queue after its pending replies, and this reply may never come.
         let must_drain = client.session.tracking.is_on() && !client.is_idle();
         if !self.has_capacity() || client.has_remote() || !client.reads.has_capacity() || must_drain
         {
@@ -43,7 +43,7 @@ impl Engine {
             Target::Many => mutation::MANY,
         };
         let hash = hash_of(client, args);
-        // A waiter's write goes by the server's level, and its read is to see all that was acknowledged.
+        // A woken waiter writes at the server's durability, and the initial read must see all acknowledged writes.
         let may_read_first = durability.is_none()
             && spec.waits.is_some_and(|waits| !waits.writes_when_empty)
             && (self.status.raft.role == RaftRole::Standalone || !self.can_read_locally(client));
@@ -59,7 +59,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Ends a wait: the shard's core does, with word to the client.
+    /// Unblocks a waiter on its shard's core, which replies to the client.
     pub(in crate::node) fn unblock_waiter(
         &mut self,
         wait: Wait,
@@ -76,8 +76,7 @@ impl Engine {
         });
     }
 
-    /// Ends the waits of clients that are leaving, and those whose time is over. Answers whether there were
-    /// any.
+    /// Removes the waiters that have disconnected or timed out. Returns whether there were any.
     pub(in crate::node) fn expire_waiters(&mut self, clients: &mut impl Clients) -> bool {
         let disconnected = clients.take_cancelled_waits();
         for wait in &disconnected {
@@ -91,14 +90,14 @@ impl Engine {
         is_due || !disconnected.is_empty()
     }
 
-    /// How long the core may sleep for those that wait here.
+    /// The time until the next waiter on this core times out.
     pub(in crate::node) fn next_waiter_timeout(&self) -> Option<Duration> {
         let due_ms = self.shard.as_ref()?.next_wait_due_ms()?;
         let remaining_ms = due_ms.saturating_sub(clock::monotonic_ms());
         Some(Duration::from_millis(remaining_ms))
     }
 
-    /// Proposes the commands of waiters that were called. Answers whether there were any.
+    /// Proposes the commands of woken waiters. Returns whether there were any.
     pub(in crate::node) fn propose_woken(&mut self, clients: &mut impl Clients) -> bool {
         let mut any = false;
         let is_paused = self.is_paused();
@@ -125,7 +124,7 @@ impl Engine {
         }
     }
 
-    /// The command of a waiter was refused: what may be tried again is.
+    /// Handles the rejection of a woken waiter's command: retries it, or replies with the error.
     pub(in crate::node) fn on_waiter_rejected(
         &mut self,
         waiter: WaiterId,
@@ -145,7 +144,7 @@ impl Engine {
         });
     }
 
-    /// Has this core's shard do something for those who wait.
+    /// Calls `act` with this core's shard and its host, if the core has a shard.
     pub(in crate::node) fn with_waiters<C: Clients>(
         &mut self,
         clients: &mut C,

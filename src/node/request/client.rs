@@ -1,4 +1,4 @@
-//! `CLIENT ..`: what a connection says and asks of itself and of others.
+//! The `CLIENT` subcommands.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::clock;
@@ -99,7 +99,7 @@ impl Client {
     /// Names the connection.
     ///
     /// # Errors
-    /// The name has blanks or line breaks; the one before stays.
+    /// If the name is invalid. The previous name is kept.
     pub(super) fn set_name(&mut self, name: &[u8]) -> Result<(), Error> {
         if !is_valid_name(name) {
             return Err(INVALID_NAME);
@@ -109,7 +109,7 @@ impl Client {
     }
 }
 
-/// Whether it has no blanks and no line breaks.
+/// Whether `name` has only printable ASCII characters other than space.
 pub(super) fn is_valid_name(name: &[u8]) -> bool {
     name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
@@ -215,7 +215,7 @@ fn client_type(word: &[u8]) -> Result<String, Error> {
     }
 }
 
-/// `CLIENT KILL address`, or filters in pairs. Answers whether it was the first form.
+/// Parses `CLIENT KILL address`, or filters in pairs. Also returns whether it was the first form.
 fn kill_filter(args: Args<'_>, self_id: u64) -> Result<(Filter, bool), Error> {
     let text = |at: usize| String::from_utf8_lossy(args.get(at)).into_owned();
     if args.len() == 3 {
@@ -263,11 +263,11 @@ fn kill_filter(args: Args<'_>, self_id: u64) -> Result<(Filter, bool), Error> {
     Ok((filter, false))
 }
 
-// CLIENT PAUSE: what every core keeps waiting, and until when.
+// CLIENT PAUSE
 //
-// - Every core knows of the pause before its client hears of it. What a connection asked for until
-//   then is carried out, also where it is still on its way to the log.
-// - What is held back meanwhile: `admit`.
+// - Every core applies the pause before the reply is sent. Requests admitted earlier still run, even if they have not
+//   reached the log yet.
+// - `admit` decides which requests wait.
 /// `CLIENT PAUSE timeout [WRITE|ALL]`, the timeout in ms.
 pub(super) fn pause(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;

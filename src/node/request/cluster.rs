@@ -1,4 +1,4 @@
-//! Commands on the cluster: what they ask of the Raft core, and of a shard's.
+//! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the Raft core or a shard's core.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
@@ -12,7 +12,8 @@ use crate::slot::{SLOTS, shard_of, slot_of};
 
 use super::handlers::SessionHandlers;
 
-/// Answers from how this node sees its cluster; `Members`: from what the leader says of it as well.
+/// Builds a handler that replies from the cluster view. With `Members`, the view includes the leader's reachability
+/// data.
 macro_rules! view {
     ($query:ident) => {
         view!($query, Cluster)
@@ -71,7 +72,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("raft|groups", view!(RaftGroups)),
 ];
 
-/// `CLUSTER SLOTS`, `SHARDS` or `NODES`: the mark of a cluster client.
+/// `CLUSTER SLOTS`, `SHARDS` or `NODES`, which identify a cluster client.
 fn slot_map(
     engine: &mut Engine,
     client: &mut Client,
@@ -113,9 +114,9 @@ fn snapshot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> F
     engine.query_raft_core(client, request.id, core_request, Continuation::Done)
 }
 
-/// `RAFT ADDPEER|REMOVEPEER|PROMOTE|DEMOTE|TRANSFER ..`: answered once it holds.
+/// `RAFT ADDPEER|REMOVEPEER|PROMOTE|DEMOTE|TRANSFER ..`: replies once the change has taken effect.
 fn change(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
-    // `raft|addpeer` and `raftaddpeer` are the same, one word apart.
+    // `raft|addpeer` and `raftaddpeer` are aliases whose arguments start at different positions.
     let (kind, first) = match request.spec.name.split_once('|') {
         Some((_, kind)) => (kind, 2),
         None => (request.spec.name.trim_start_matches("raft"), 1),
@@ -133,8 +134,8 @@ fn change(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
     }
 }
 
-/// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: of the connection's
-/// database, behind its writes.
+/// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: scans the connection's database, after its
+/// pending writes.
 fn keys_in_slot(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let args = request.args;
     let numbers: Option<Vec<i64>> = args.iter_from(2).map(parse_int).collect();

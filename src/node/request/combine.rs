@@ -1,4 +1,4 @@
-//! One reply of all cores' answers.
+//! Combines the cores' scatter-gather responses into one reply.
 
 use std::collections::HashSet;
 
@@ -23,7 +23,7 @@ use crate::tracking::TrackingStats;
 use super::save::SHUTDOWN_FAILED;
 use super::{monitor, save, waiting};
 
-/// The contents of the answers of one kind.
+/// Iterates over the payloads of the responses of one variant.
 macro_rules! each {
     ($kind:ident in $answers:expr) => {
         $answers.into_iter().filter_map(|answer| match answer {
@@ -34,7 +34,7 @@ macro_rules! each {
 }
 
 impl Engine {
-    /// Takes an answer to a question of this core; with the last one, the client gets its reply.
+    /// Records a core's response. After the last one, runs the continuation and replies to the client.
     pub(in crate::node) fn on_core_response(
         &mut self,
         request_id: u64,
@@ -183,7 +183,7 @@ impl Engine {
                 let saved_ms = self.snapshot(responses).persistence.checkpoint_last_ms;
                 Reply::Int((saved_ms.max(self.startup.started_ms) / 1000) as i64)
             }
-            // What has an end of its own does not come here.
+            // The other continuations are completed in `on_core_response`.
             _ => Reply::Null,
         }
     }
@@ -214,7 +214,7 @@ impl Engine {
         fields.extend(source_fields(source, report, now_ms));
     }
 
-    /// Puts the cores' reports together.
+    /// Merges the cores' reports.
     fn snapshot(&self, responses: &[CoreResponse]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let (mut all, mut commands_per_second) = (metrics::CoreMetrics::default(), 0.0);
@@ -288,7 +288,7 @@ impl Engine {
             memory.functions_bytes += library.code.len();
         }
         snapshot.counters = all.counters;
-        // What clients cannot send tells them nothing, but for what carries out their EXEC.
+        // Hide internal commands, except that the internal transaction command is reported as `EXEC`.
         if let Some(exec) = by_name(b"exec") {
             all.commands.rename(EXEC, exec.id);
         }
@@ -336,14 +336,14 @@ impl Engine {
     }
 }
 
-/// Who is listened to on all cores, and on the nodes that answered.
+/// Merges the subscriptions of all cores and of the nodes that responded.
 fn merge_subscriptions(responses: &[CoreResponse]) -> ChannelCounts {
     let mut all = ChannelCounts::default();
     each!(Subscriptions in responses).for_each(|part| all.merge(part));
     all
 }
 
-/// Commands whose latencies `LATENCY HISTOGRAM` asks for, as arguments again.
+/// Builds the reply to `LATENCY HISTOGRAM` for the commands `names`.
 fn latency_histogram(
     names: &[Vec<u8>],
     commands: &[(&'static str, CommandStats)],
@@ -353,7 +353,6 @@ fn latency_histogram(
     latency::histogram(words.args(), commands)
 }
 
-/// What the cores counted, together.
 fn sum_counts(responses: &[CoreResponse]) -> usize {
     let counts = each!(Count in responses);
     counts.sum()
@@ -422,7 +421,7 @@ fn fill_memory(memory: &mut MemoryInfo, peak_bytes: u64) {
     memory.system_bytes = rt::memory::total_bytes();
 }
 
-/// The first error that a core answered.
+/// The first error among the responses.
 fn failure(responses: &[CoreResponse]) -> Option<Error> {
     responses.iter().find_map(|response| match response {
         CoreResponse::Done(Err(reason)) => Some(Error::new(format!("ERR {reason}"))),

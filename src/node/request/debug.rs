@@ -1,4 +1,4 @@
-//! `DEBUG`: what tests and tools ask of a server, of this node alone where nothing else is said.
+//! The `DEBUG` command, for tests and tools. Subcommands affect only this node unless stated otherwise.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ const HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-/// Largest size that Redis takes for elements that stand alone.
+/// The largest `QUICKLIST-PACKED-THRESHOLD` that Redis accepts.
 const PACKED_BYTES_MAX: u64 = 4 << 30;
 
 const DISABLED: Error = Error::fixed(
@@ -109,7 +109,7 @@ pub(super) fn debug(engine: &mut Engine, client: &mut Client, request: Request<'
     reply_now(client, outcome)
 }
 
-/// Has a command answer that clients cannot name.
+/// Runs the internal command `id` for the client.
 fn run_internal(
     engine: &mut Engine,
     client: &mut Client,
@@ -131,7 +131,7 @@ fn run_internal(
     }
 }
 
-/// As in Redis, the server stands still: here, this core of it.
+/// Blocks this core, where Redis blocks the whole server.
 fn sleep(seconds: &[u8]) {
     let seconds = parse_double(seconds).unwrap_or(0.0).clamp(0.0, 3600.0);
     std::thread::sleep(std::time::Duration::from_secs_f64(seconds));
@@ -191,7 +191,7 @@ fn sample(kind: &[u8], protocol: Protocol) -> Result<Reply<'static>, Error> {
     })
 }
 
-/// For tests of digests: this node alone comes to hold something else.
+/// Changes a key on this node only, to test divergence detection.
 #[cfg(debug_assertions)]
 fn corrupt_key(engine: &mut Engine, client: &Client, key: &[u8]) -> Result<Reply<'static>, Error> {
     let shard = engine.shard.as_mut();

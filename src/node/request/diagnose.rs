@@ -1,4 +1,4 @@
-//! LATENCY, MEMORY and SLOWLOG: what is asked of the cores for them.
+//! The `LATENCY`, `MEMORY` and `SLOWLOG` commands, which query all cores.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::node::core::engine::Engine;
@@ -7,7 +7,7 @@ use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::handlers::SessionHandlers;
 
-/// Makes a reply of what all cores measure.
+/// Builds a handler that replies from all cores' reports.
 macro_rules! report {
     (|$args:pat_param| $purpose:expr) => {
         |engine, client, request| {
@@ -17,13 +17,13 @@ macro_rules! report {
     };
 }
 
-/// What Redis says without jemalloc.
+/// Redis' reply without jemalloc.
 pub(super) const NO_ALLOCATOR_STATS: &str = "Stats not supported for the current allocator";
 
 pub(super) const FUNCTIONS: SessionHandlers = &[
     ("memory|stats", report!(|_| Continuation::MemoryStats)),
     ("memory|doctor", report!(|_| Continuation::MemoryDoctor)),
-    // The allocator gives back what is free by itself, within some 10 ms.
+    // The allocator releases free memory by itself, within some 10 ms.
     ("memory|purge", |_, client, _| {
         reply_now(client, Ok(Reply::Ok))
     }),

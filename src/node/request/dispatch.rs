@@ -1,4 +1,4 @@
-//! Where the paths of requests fork, by the table's `route`.
+//! Resolves each request's command, and dispatches it by the command table's `route`.
 
 use crate::client::{Client, Flow, Request};
 use crate::command::{
@@ -19,15 +19,15 @@ use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;
 use super::monitor::is_immediate_in_multi;
 
-/// A request whose command was found, or what is wrong with it.
+/// A request's command, or the error from looking it up.
 pub struct Resolved {
     spec: Result<&'static Spec, Error>,
-    /// Hash of the key whose memory was asked for.
+    /// The hash of the key whose bucket was prefetched.
     hash: Option<Hash64>,
 }
 
 impl Resolved {
-    /// A command of this program's own, which has no name.
+    /// Wraps an internal command, which cannot be looked up by name.
     pub fn internal(spec: &'static Spec) -> Resolved {
         Resolved {
             spec: Ok(spec),
@@ -36,16 +36,16 @@ impl Resolved {
     }
 }
 
-/// Shards that a command's keys lie on.
+/// The shards that own a command's keys.
 pub(super) enum Target {
-    /// All keys in one slot's shard: this slot, that shard.
+    /// All keys are on one shard: the slot and the shard.
     One(u16, usize),
     Many,
 }
 
 impl Engine {
-    /// Finds the command of a request and, where it will read this core's shard, asks for the
-    /// memory of its key. To be called for several requests before the first is dispatched.
+    /// Looks up a request's command and, for a read of this core's shard, prefetches the key's bucket. Call it for
+    /// several requests before dispatching the first.
     #[inline]
     pub fn resolve(&self, client: &Client, args: Args<'_>) -> Resolved {
         let spec = resolve(args);
@@ -64,7 +64,7 @@ impl Engine {
         Resolved { spec, hash }
     }
 
-    /// Asks for the memory behind what [`Engine::resolve`] asked for.
+    /// Prefetches the entry in the bucket that [`Engine::resolve`] prefetched.
     #[inline]
     pub fn prefetch(&self, client: &Client, resolved: &Resolved) {
         if let (Some(hash), Some(shard)) = (resolved.hash, &self.shard) {
@@ -75,7 +75,7 @@ impl Engine {
         }
     }
 
-    /// Takes one request of a connection. `id` is what [`Clients`](crate::client::Clients) knows it by.
+    /// Handles one request. `id` is the connection's id in [`Clients`](crate::client::Clients).
     #[inline]
     pub fn dispatch(
         &mut self,
@@ -114,7 +114,7 @@ impl Engine {
             let after = self.outbox.monitors.end_offsets();
             monitor::feed(self, client, spec, args);
             if runs_script(spec) {
-                // It may have run at once, and its calls are to follow it.
+                // The script may have run already, and its line must precede those of its calls.
                 self.outbox.monitors.move_last_line(&after, &before);
             }
         }
@@ -178,7 +178,7 @@ impl Engine {
         self.route_by_placement(client, request, durability)
     }
 
-    /// Carries out a request in this node's group.
+    /// Executes a request in this node's group.
     #[inline]
     pub(super) fn route_local(
         &mut self,
@@ -205,7 +205,7 @@ impl Engine {
                 flow
             }
             Route::Session => {
-                // EXEC only hands over what is queued.
+                // `EXEC` only submits the queued commands.
                 let is_quick =
                     self.outbox.is_short(spec, args) || spec.flags.has(Flags::SKIP_SLOWLOG);
                 let timing = self.metrics.time(is_quick);
@@ -219,7 +219,7 @@ impl Engine {
         }
     }
 
-    /// An error that also spoils a transaction being queued.
+    /// Replies with an error, and marks an open transaction as failed.
     pub(in crate::node) fn refuse(&mut self, client: &mut Client, error: Error) -> Flow {
         if let Some(transaction) = &mut client.session.transaction {
             transaction.broken = true;
@@ -229,7 +229,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Keeps a command that ran here in the slow log where it took so long.
+    /// Records a local command in the slow log if it reached the threshold.
     #[inline]
     pub(super) fn log_if_slow(
         &mut self,
@@ -247,7 +247,7 @@ impl Engine {
         }
     }
 
-    /// As [`Engine::log_if_slow`], for a command that the node answers itself.
+    /// Like [`Engine::log_if_slow`], for a `Route::Session` command.
     #[inline]
     fn log_session_if_slow(
         &mut self,
@@ -257,7 +257,7 @@ impl Engine {
     ) {
         let Request { id, spec, args } = request;
         match elapsed_us {
-            // Its entry comes after the question that it has asked this core.
+            // Send the entry as a message, so that it follows the command's own request to this core.
             Some(elapsed_us)
                 if elapsed_us >= self.outbox.slow_us_min && spec.name.starts_with("slowlog") =>
             {
@@ -269,12 +269,12 @@ impl Engine {
         }
     }
 
-    /// Which shard a command's keys lie on.
+    /// Determines which shard owns a command's keys.
     #[inline]
     pub(super) fn target(&self, spec: &Spec, args: Args<'_>) -> Target {
         let shards = self.layout.shards;
         if shards == 1 {
-            // Slots in the log only save other nodes the look: with one shard it is not worth it.
+            // A slot in the log only saves other nodes the hashing, which is not worth it with one shard.
             return Target::One(mutation::MANY, 0);
         }
         if spec.is_single_key() {
@@ -290,7 +290,7 @@ impl Engine {
         if matches!(spec.keys, Keys::None) {
             return Target::One(0, 0);
         }
-        // Which keys a script may touch is for its position to say.
+        // The keys that a script may touch depend on the catalog at its log position.
         if spec.group == Group::Scripting {
             return Target::Many;
         }
@@ -311,13 +311,13 @@ impl Engine {
         });
         match target {
             Some((slot, shard)) if !many && scope < KeyScope::All => Target::One(slot, shard),
-            // No key at all: the handler will say what is wrong.
+            // No key at all: the handler will report the error.
             None => Target::One(0, 0),
             Some(_) => Target::Many,
         }
     }
 
-    /// Asks every core. The reply takes its place among the client's.
+    /// Sends a request to every core, and reserves the reply's position in the client's queue.
     pub(super) fn query_all_cores(
         &mut self,
         client: &mut Client,
@@ -334,7 +334,6 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Asks the Raft core.
     pub(super) fn query_raft_core(
         &mut self,
         client: &mut Client,
@@ -345,7 +344,6 @@ impl Engine {
         self.query_core(client, id, self.layout.raft_core, request, continuation)
     }
 
-    /// Asks one core.
     pub(super) fn query_core(
         &mut self,
         client: &mut Client,
@@ -361,17 +359,17 @@ impl Engine {
     }
 }
 
-/// Whether a command is carried out by the replica where its database is eventual.
+/// Whether a command bypasses the log if the selected database is eventual.
 #[inline]
 pub(super) fn is_eventual(spec: &Spec) -> bool {
     spec.route != Route::Session && !is_db_independent(spec)
 }
 
-/// Why a connection may not send a command that it may once it does not listen, or watch, any more.
+/// The error for a command that a subscriber, monitor or replica connection may not send.
 #[cold]
 fn refused_by_role(client: &Client, spec: &Spec) -> Option<Error> {
     if client.session.is_executing() {
-        // It became a listener in its own transaction, whose EXEC comes again for the rest.
+        // The connection subscribed inside its transaction, and `EXEC` is dispatched again for the remaining commands.
         return None;
     }
     let is_subscription = spec.name.ends_with("subscribe");

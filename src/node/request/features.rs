@@ -96,7 +96,7 @@ fn pubsub(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flo
     Flow::Continue
 }
 
-/// `query` for `cores`, and through the core `peers` for the other nodes.
+/// Builds the requests for `query`: one for each of `cores`, and one for the core `peers`, which asks the other nodes.
 fn subscription_requests(
     cores: impl IntoIterator<Item = usize>,
     peers: Option<usize>,
@@ -148,7 +148,7 @@ fn sync(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow 
 }
 
 impl Engine {
-    /// A command of a connection whose database is eventual.
+    /// Runs a command on the connection's eventual database.
     #[inline(never)]
     pub(super) fn run_eventual(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
@@ -164,7 +164,7 @@ impl Engine {
         flow.unwrap_or_else(|error| self.refuse(client, error))
     }
 
-    /// Has the subscribers counted that `scripts` may publish to. False while the request has to wait for that.
+    /// Counts the subscribers that `scripts` may publish to. Returns false while the request must wait for the counts.
     pub(super) fn count_subscribers(
         &mut self,
         client: &mut Client,
@@ -186,7 +186,7 @@ impl Engine {
             })
     }
 
-    /// Raft core: writes a checkpoint, and gives it as an RDB file for a scheduled backup.
+    /// Raft core: writes a checkpoint, and passes it to `on_done` as an RDB file for a scheduled backup.
     pub fn back_up(&self, on_done: impl FnOnce(Result<Pipe, String>) + 'static) {
         match &self.raft {
             Some(raft) => psync::back_up(raft, &self.catalog, on_done),

@@ -1,7 +1,7 @@
-//! The commands with `Route::Session` and their functions: what a connection's core answers itself.
+//! The handler table for `Route::Session` commands, which the connection's core executes itself.
 //!
-//! A command is one of these, or it has a handler that acts on keys. Some do something else between
-//! MULTI and EXEC than to be queued: they have a second function for that.
+//! All other commands have handlers that act on keys. A command that is not simply queued inside `MULTI` has a second
+//! handler for that case.
 
 use std::sync::LazyLock;
 
@@ -15,10 +15,10 @@ use super::{
     transaction,
 };
 
-/// What a command does. Where it answers [`Flow::Wait`] nothing has happened, and it is called again.
+/// Executes a session command. Returning [`Flow::Wait`] must have no effect, because the handler is called again.
 pub type SessionHandler = fn(&mut Engine, &mut Client, Request<'_>) -> Flow;
 
-/// Commands by their full names (`config|get`).
+/// Handlers by full command name (`config|get`).
 pub type SessionHandlers = &'static [(&'static str, SessionHandler)];
 
 const FAMILIES: [SessionHandlers; 11] = [
@@ -35,14 +35,14 @@ const FAMILIES: [SessionHandlers; 11] = [
     acl::FUNCTIONS,
 ];
 
-/// By the commands' ids.
+/// Handlers indexed by command id.
 static PLAIN: LazyLock<Vec<Option<SessionHandler>>> = LazyLock::new(|| by_id(&FAMILIES));
 static IN_TRANSACTION: LazyLock<Vec<Option<SessionHandler>>> =
     LazyLock::new(|| by_id(&[transaction::BEFORE_EXEC]));
 
 fn by_id(families: &[SessionHandlers]) -> Vec<Option<SessionHandler>> {
     let mut handlers = Vec::new();
-    // By what a command is, whatever `rename-command` has it called: the node may run one that clients cannot.
+    // Match original names regardless of `rename-command`: the node may run commands that clients cannot.
     let specs = table().iter().copied();
     for spec in specs.flat_map(|spec| std::iter::once(spec).chain(spec.subcommands)) {
         let mut all = families.iter().copied().flatten();
@@ -59,18 +59,17 @@ fn lookup(handlers: &[Option<SessionHandler>], spec: &Spec) -> Option<SessionHan
     handlers.get(usize::from(spec.id)).copied().flatten()
 }
 
-/// What a command does that this core answers itself.
 #[inline]
 pub(super) fn session_handler(spec: &Spec) -> SessionHandler {
     lookup(&PLAIN, spec).unwrap_or(fallback)
 }
 
-/// What a command does between MULTI and EXEC, unless it is queued.
+/// A command's handler inside `MULTI`; `None` if the command is queued.
 pub(super) fn handler_in_multi(spec: &Spec) -> Option<SessionHandler> {
     lookup(&IN_TRANSACTION, spec)
 }
 
-/// `HELP` of a container. Nothing else is without a function.
+/// Handles `HELP` subcommands, the only session commands without a table entry.
 fn fallback(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let name = request.spec.name;
     match name.strip_suffix("|help") {
@@ -85,7 +84,7 @@ mod tests {
     use super::*;
     use crate::command::{Route, by_full_name, public};
 
-    /// Containers alone have none: without a subcommand nothing gets here.
+    /// Container commands have no handler, because they are never dispatched without a subcommand.
     #[test]
     fn exactly_the_session_commands_have_handlers() {
         let all = public().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));

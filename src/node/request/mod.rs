@@ -1,13 +1,13 @@
-//! What becomes of a request, on the core that holds its connection.
+//! Request handling, on the core that owns the connection.
 //!
 //! ```text
-//! dispatch   finds the command; admit says who is let in; route forks
+//! dispatch   finds the command; admit checks it; route picks one of these paths
 //!   session    answered here (PING, HELLO, SELECT ..)
-//!   read       this core's shard at once; another's by one message a turn and core
-//!   write      into the turn's batch
-//!   partition  for another group: forwarded or redirected
+//!   read       this core's shard at once; another's by one message per iteration and core
+//!   write      into the iteration's batch
+//!   routing    for another group: forwarded or redirected
 //!   features   pub/sub, tracking, eventual databases, PSYNC: handed to their modules
-//!   admin ..   asks all cores, or the Raft core, and makes one reply of the answers
+//!   admin ..   queries all cores, or the Raft core, and combines the responses
 //! ```
 
 mod acl;

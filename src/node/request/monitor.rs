@@ -1,7 +1,7 @@
-//! `MONITOR`: a connection that is shown what all clients of this node ask.
+//! `MONITOR`: streams the requests of all this node's clients to a connection.
 //!
-//! Every core knows of it before it is answered. Commands of administrators are not shown, as in Redis;
-//! what is queued in a transaction is when it is carried out.
+//! Every core registers the monitor before the reply is sent. As in Redis, admin commands are omitted, and queued
+//! commands appear when their transaction executes.
 
 use crate::client::{Client, Clients, Flow, Request};
 use crate::clock;
@@ -16,7 +16,7 @@ use super::session::database;
 
 pub(super) const FUNCTIONS: SessionHandlers = &[("monitor", monitor)];
 
-/// Whether a command is carried out between MULTI and EXEC, and not queued.
+/// Whether a command executes immediately inside `MULTI` instead of being queued.
 pub(super) fn is_immediate_in_multi(spec: &Spec) -> bool {
     let names = ["discard", "exec", "multi", "quit", "reset", "watch"];
     names.contains(&spec.name)
@@ -29,7 +29,7 @@ fn monitor(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Fl
         return engine.refuse(client, Error::fixed(text));
     }
     match client.session.role {
-        // As Redis: it is not even answered.
+        // As in Redis, a second `MONITOR` gets no reply.
         Role::Monitor => Flow::Continue,
         _ if !client.is_idle() => Flow::Wait,
         _ => {
@@ -41,7 +41,7 @@ fn monitor(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Fl
     }
 }
 
-/// Every core knows that a client of this one watches.
+/// Starts streaming to a monitor once every core has registered it.
 pub(super) fn activate(engine: &mut Engine, gather: &Gather, clients: &mut impl Clients) {
     if !matches!(gather.continuation, Continuation::Monitor) {
         return;
@@ -50,12 +50,12 @@ pub(super) fn activate(engine: &mut Engine, gather: &Gather, clients: &mut impl 
     if client.is_some_and(|client| client.session.role == Role::Monitor) {
         engine.outbox.monitors.local.push(gather.client);
     } else {
-        // It is gone, or was reset.
+        // The connection was closed or reset meanwhile.
         engine.outbox.remove_monitor(gather.client);
     }
 }
 
-/// Shows a request that was taken.
+/// Sends a dispatched request to the monitors.
 pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args<'_>) {
     // Redis flags scripts to show them before they run.
     let is_skipped = spec.flags.has(Flags::SKIP_MONITOR) && !runs_script(spec);
@@ -72,7 +72,7 @@ pub(super) fn feed(engine: &mut Engine, client: &Client, spec: &Spec, args: Args
     }
 }
 
-/// Shows what is queued in a transaction that is about to be carried out.
+/// Sends the queued commands of a transaction to the monitors, just before it executes.
 pub(super) fn feed_queued(engine: &mut Engine, client: &Client, transaction: &Transaction) {
     let mut spans = Vec::new();
     for queued in &transaction.queued {

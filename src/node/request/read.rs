@@ -1,4 +1,4 @@
-//! Reads: on this core at once, on another by one message a turn, or at a position of the log.
+//! Routes reads: directly on this core, to another core in one message per iteration, or in log order.
 
 use crate::client::{Client, Flow, Request, write_command};
 use crate::clock;
@@ -15,8 +15,7 @@ use crate::tracking::ClientRef;
 use super::dispatch::Target;
 
 impl Engine {
-    /// A read: here and now where its shard is this core's and no write of its connection is in
-    /// flight.
+    /// Dispatches a read. It runs at once if this core owns its shard and its connection has no write in flight.
     #[inline]
     pub(super) fn read(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         match request.spec.group {
@@ -75,7 +74,7 @@ impl Engine {
         let absent = notifies_misses.then(|| KeyMisses::before(spec, &context, args));
         let outcome = run_read(spec, &mut context, args);
         let error = outcome.as_ref().err().cloned();
-        // To write a long reply is part of the command's time.
+        // Encoding a long reply counts towards the command's time.
         let timing = timing.or_now(outcome.as_ref().is_ok_and(Reply::is_long));
         client.reply_with(outcome);
         if let Some(absent) = absent {
@@ -104,7 +103,7 @@ impl Engine {
         let (core, now_ms) = (self.layout.core_of(shard), self.leader_ms());
         let local = self.shard.as_mut().filter(|_| core == self.core);
         if local.as_ref().is_some_and(|local| !local.is_fenced()) {
-            // Lent keys come home by the log's order: so does the read.
+            // Lent keys return in log order, so order the read with the log too.
             return self.read_in_order(client, request, slot);
         }
         if !client.reads.has_capacity() {
@@ -126,7 +125,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Whether a read of this connection may run on what this node has now.
+    /// Whether this connection's reads may use the local state without a read index.
     #[inline]
     pub(in crate::node) fn can_read_locally(&self, client: &Client) -> bool {
         self.status.raft.role == RaftRole::Standalone || self.is_fresh_enough(client)
@@ -150,8 +149,7 @@ impl Engine {
         }
     }
 
-    /// A read that travels with the batch: behind the writes of its connection, or until the
-    /// leader has told how new it must be.
+    /// Queues a read with the batch, to wait for its connection's writes or for a read index.
     fn read_in_order(&mut self, client: &mut Client, request: Request<'_>, slot: u16) -> Flow {
         let Request { id, spec, args } = request;
         if !self.has_capacity() || !client.reads.has_capacity() {
@@ -176,8 +174,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// A read that takes a position in the log's order: behind the writes of its connection, or
-    /// the present one.
+    /// Queues a read in log order: after its connection's writes, or at the current position.
     pub(super) fn push_read(
         &mut self,
         client: &mut Client,
@@ -199,12 +196,12 @@ impl Engine {
         });
     }
 
-    /// Whether a read of this connection runs behind the batch, and not at the present position.
+    /// Whether this connection's reads must follow the batch instead of running at the current position.
     pub(super) fn reads_after_batch(&self, client: &Client) -> bool {
         client.has_batched() || !self.can_read_locally(client)
     }
 
-    /// Whom to answer place `seq` of a connection, for a read in the log's order.
+    /// The caller for request `seq` of a connection, as an ordered read.
     pub(super) fn read_caller(&self, client: &Client, id: u64, seq: u32) -> Caller {
         Caller {
             ordered: true,
@@ -212,8 +209,8 @@ impl Engine {
         }
     }
 
-    /// Whether the shard is to hear what a command calls: it remembers what a script has read, whose rights bind
-    /// it, shows it to those who watch, and has the census.
+    /// Whether a script must run through the shard's host, which handles its calls for tracking, ACL checks, `MONITOR`
+    /// and subscriber counts.
     #[inline]
     fn needs_shard_host(&self, client: &Client, spec: &Spec) -> bool {
         let session = &client.session;

@@ -1,5 +1,4 @@
-//! What this core answers of itself, where it or another core asks. Not done here: the reply that is
-//! made of all answers (`combine`).
+//! A core's responses to scatter-gather requests. `combine` builds the client's reply from them.
 
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ impl Engine {
         })
     }
 
-    /// Answers a question of core `from`.
+    /// Handles a scatter-gather request from core `from`.
     pub(in crate::node) fn response(
         &mut self,
         from: usize,
@@ -62,7 +61,7 @@ impl Engine {
                 });
                 for id in &ids {
                     clients.kill(*id);
-                    // Nothing is popped for it any more once this is answered.
+                    // Remove its waiter now, so that nothing is popped for it after the reply.
                     if let Some(wait) = clients.client(*id).and_then(|one| one.blocking.cancel()) {
                         self.unblock_waiter(wait, UnblockReason::Disconnected, clients);
                     }
@@ -174,8 +173,8 @@ impl Engine {
         self.outbox.respond(from, request_id, answer);
     }
 
-    /// Forgets these events of the latency monitor; without names all of them, and what was measured of
-    /// commands and stages. Answers which events there were.
+    /// Clears the named events of the latency monitor. Without names, clears all events and the command and stage
+    /// latencies. Returns the cleared events.
     fn reset_latencies(&mut self, names: &[Vec<u8>]) -> Vec<&'static str> {
         let is_selected = |event: &str| {
             let mut names = names.iter();
@@ -195,7 +194,7 @@ impl Engine {
         cleared
     }
 
-    /// Changes this core's copy of the settings. They were checked where they came from.
+    /// Applies settings to this core's copy. The requesting core has validated them.
     fn configure(&mut self, pairs: &[(String, String)]) {
         let pairs: Vec<(&str, &str)> = pairs
             .iter()
@@ -318,7 +317,7 @@ impl Engine {
         report
     }
 
-    /// Raft core: spawns a task for a question of core `from` that takes a while. It answers through
+    /// Raft core: spawns a task for a slow request from core `from`. The task responds through
     /// [`TaskResponses`](crate::node::core::scatter_gather::TaskResponses).
     fn spawn_request_task(&self, from: usize, request_id: u64, question: CoreRequest) {
         let Some(raft) = &self.raft else {
@@ -425,7 +424,7 @@ impl Filter {
     }
 }
 
-/// What `CLIENT LIST TYPE` calls a connection.
+/// A connection's type, as `CLIENT LIST TYPE` names it.
 fn kind_of(session: &Session) -> &'static str {
     match session.role {
         Role::Subscriber => "pubsub",

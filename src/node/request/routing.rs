@@ -58,7 +58,7 @@ impl Engine {
     }
 
     /// Whether a connection has commands in flight that were routed before the group's slots changed. They may yet be
-    /// handed back or forwarded, and nothing may overtake them.
+    /// bounced or forwarded, and nothing may overtake them.
     #[inline]
     pub(super) fn awaits_old_routes(&self, client: &mut Client) -> bool {
         let slot_changes = self.outbox.partition.slot_changes;
@@ -161,7 +161,7 @@ impl Engine {
             {
                 self.send_scripts(client, caller, (spec, args), slot);
             }
-            // Where a script runs is for its log position to say.
+            // A script's shard is determined at its log position.
             let slot = target
                 .slot()
                 .filter(|_| spec.is_single_key() && spec.group != Group::Scripting);
@@ -172,7 +172,7 @@ impl Engine {
         if !writes {
             client.reads.start();
         }
-        // The connection takes nothing else until the reply has come.
+        // The connection accepts no further request until the reply arrives.
         if target == Placement::Shared || spec.blocks(args) {
             client.block(0);
         }
@@ -186,8 +186,8 @@ impl Engine {
         });
     }
 
-    /// Remembers the scripts that `EVAL` brings, so that `EVALSHA` finds them through this node in any group. This
-    /// group is given those that run `is_remote`.
+    /// Remembers the scripts that `EVAL` brings, so that `EVALSHA` finds them through this node in any group. If the
+    /// command `is_remote`, they are also stored in the local group.
     pub(super) fn remember_scripts(&mut self, spec: &Spec, args: Args<'_>, is_remote: bool) {
         each_script(spec, args, &mut |name, body| {
             if !matches!(name, "eval" | "eval_ro") {
@@ -213,7 +213,7 @@ impl Engine {
         (spec, args): (&Spec, Args<'_>),
         slot: u16,
     ) {
-        // Unsynced at `high`, it would keep that group from voting after a power loss.
+        // Use the client's durability: an unsynced entry could keep that group's nodes from voting after a power loss.
         let level = self.durability(client.session.durability);
         let partition = &mut self.outbox.partition;
         each_script(spec, args, &mut |name, sha| {

@@ -1,6 +1,6 @@
-//! SAVE, BGSAVE, BGREWRITEAOF and SHUTDOWN: checkpoints that clients ask for, and the stop.
+//! `SAVE`, `BGSAVE`, `BGREWRITEAOF` and `SHUTDOWN`.
 //!
-//! A checkpoint is what Redis' snapshot and its rewritten log are together.
+//! A checkpoint takes the role of both Redis' RDB snapshot and its AOF rewrite.
 
 use crate::client::{Client, Clients, Flow, Request};
 use crate::node::core::engine::Engine;
@@ -9,7 +9,7 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse,
 use crate::node::raft_core::Save;
 use crate::resp::{Error, Protocol, Reply, encode};
 
-/// What the client of a SHUTDOWN hears that did not come about.
+/// The reply to a `SHUTDOWN` that failed or was aborted.
 pub const SHUTDOWN_FAILED: Error = Error::fixed("ERR Errors trying to SHUTDOWN. Check logs.");
 
 /// `BGSAVE [SCHEDULE]`
@@ -32,8 +32,8 @@ pub(super) fn save_in_background(
     )
 }
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. What is acknowledged is in the log: a
-/// checkpoint is taken only for SAVE, and nothing is waited for that NOW could leave out.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Acknowledged writes are already in the log, so only `SAVE` takes a
+/// checkpoint, and `NOW` has no effect.
 pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let has = |word: &str| (1..args.len()).any(|at| args.is(at, word));
@@ -53,7 +53,7 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
         );
     }
     if has("save") {
-        // No reply but an error: the connection closes.
+        // Only a failure gets a reply. On success the connection closes.
         client.awaits_replicas = true;
         let continuation = Continuation::Shutdown {
             force: has("force"),
@@ -69,7 +69,7 @@ pub(super) fn shut_down(engine: &mut Engine, client: &mut Client, request: Reque
     Flow::Continue
 }
 
-/// The checkpoint of a SHUTDOWN is complete, or failed. Answers whether the node stops.
+/// Handles the result of the checkpoint of a `SHUTDOWN SAVE`. Returns whether the node stops.
 pub(super) fn finish_shutdown(engine: &Engine, gather: &Gather) -> bool {
     let Continuation::Shutdown { force } = gather.continuation else {
         return false;
@@ -81,7 +81,7 @@ pub(super) fn finish_shutdown(engine: &Engine, gather: &Gather) -> bool {
     is_saved || force
 }
 
-/// Gives up what SHUTDOWNs of this core's clients wait for. Answers how many there were.
+/// Cancels the pending `SHUTDOWN` commands of this core's clients. Returns their number.
 pub(super) fn abort_shutdowns(engine: &mut Engine, clients: &mut impl Clients) -> usize {
     let is_shutdown = |one: &Gather| matches!(one.continuation, Continuation::Shutdown { .. });
     let aborted = engine.scatter_gather.take(is_shutdown);

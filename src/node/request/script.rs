@@ -1,11 +1,11 @@
-//! The scripting commands that a connection answers itself.
+//! The scripting commands that the connection's core handles itself.
 
 use crate::client::reply_now;
 use crate::resp::{Error, Reply};
 
 use super::handlers::SessionHandlers;
 
-/// A script ends by itself, at the same place on every replica: nobody meets one that runs.
+/// Scripts cannot be killed: each must stop at the same instruction on every replica.
 const NOT_BUSY: Error = Error::fixed("NOTBUSY No scripts in execution right now.");
 
 pub(super) const FUNCTIONS: SessionHandlers = &[

@@ -1,4 +1,4 @@
-//! `SENTINEL ..`: what clients ask to find the leader. What is answered: `cluster/sentinel.rs`.
+//! The `SENTINEL` subcommands, by which clients find the leader. `cluster/sentinel.rs` builds the replies.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::node::cluster::sentinel::SentinelQuery;

@@ -1,4 +1,4 @@
-//! Commands that a connection answers from its session.
+//! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{resolve, split_with};
@@ -40,7 +40,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
     ("with", with),
-    // As with Redis, whoever says READONLY takes what a follower has.
+    // As in Redis, READONLY opts in to stale reads from a follower.
     ("readonly", |_, client, _| {
         client.session.consistency = Some(Consistency::Stale);
         reply_now(client, Ok(Reply::Ok))
@@ -51,16 +51,15 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     }),
 ];
 
-/// What stands behind `HELLO`.
 struct HelloArgs<'a> {
     protocol: Protocol,
-    /// Name and password.
+    /// User name and password.
     login: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a [u8]>,
 }
 
 impl<'a> HelloArgs<'a> {
-    /// Reads `[version [AUTH user password] [SETNAME name]]`; without a version, that of before stays.
+    /// Parses `[version [AUTH user password] [SETNAME name]]`. The protocol defaults to `current`.
     fn parse(args: Args<'a>, current: Protocol) -> Result<HelloArgs<'a>, Error> {
         let protocol = match args.at(1).map(parse_int) {
             None => current,
@@ -106,7 +105,7 @@ const HELLO_NOAUTH: Error = Error::fixed(
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
 fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     if client.session.role == Role::Subscriber && !client.is_idle() {
-        // In RESP2, messages must not stand among replies.
+        // In RESP2, pub/sub messages must not be interleaved with pending replies.
         return Flow::Wait;
     }
     let parsed = match HelloArgs::parse(request.args, client.session.protocol) {
@@ -128,7 +127,6 @@ fn hello(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow
     reply_now(client, Ok(hello_reply(engine, client)))
 }
 
-/// What `HELLO` answers.
 fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
     let protocol = client.session.protocol;
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
@@ -216,26 +214,26 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     reply_now(client, chosen.map(|()| Reply::Ok))
 }
 
-/// The database of this number, if there is one.
+/// Parses a database number; `None` if it is invalid or out of range.
 pub(super) fn database(number: &[u8]) -> Option<u8> {
     let number = u8::try_from(parse_int(number)?).ok()?;
     (usize::from(number) < crate::limits::DATABASES).then_some(number)
 }
 
-/// Ends a connection's subscriptions or monitoring. False while messages for it are to be written first.
+/// Ends a connection's subscriptions or monitoring. Returns false while it has messages to write first.
 fn leave_role(engine: &mut Engine, client: &Client, id: u64) -> bool {
     match client.session.role {
         Role::Normal => {}
         _ if !engine.outbox.pubsub.is_up_to_date(client) => return false,
         Role::Subscriber => engine.outbox.pubsub.unsubscribe_all(id),
         Role::Monitor => engine.outbox.remove_monitor(id),
-        // It stays one.
+        // A replica connection keeps its role.
         Role::Replica => return false,
     }
     true
 }
 
-/// `PING` of a connection that speaks RESP2 and listens: in the form of a message.
+/// The `PING` reply for a subscribed RESP2 connection, which has the shape of a message.
 fn subscriber_pong(args: Args<'_>) -> Reply<'_> {
     let text = args.at(1).unwrap_or_default();
     Reply::Array(vec![Reply::bulk(b"pong"), Reply::bulk(text)])

@@ -1,18 +1,17 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
 //!
-//! What is queued happens at EXEC and not before: nothing of it after DISCARD, or where EXEC is
-//! refused.
-//! - Commands on keys are one mutation, or one read: one point in time for everybody.
-//! - The node's and the connection's own (`INFO`, `CONFIG SET`, `CLIENT KILL`) run right behind them,
-//!   in their order, and before the connection's next request. So a setting holds from the end of the
-//!   transaction on, wherever it stands in it. Only `SELECT` holds for what stands behind it.
-//! - Those on eventual databases run like these, one after the other: nobody sees them as one.
-//! - Every reply stands in the place of its command.
-//! - Where the commands on keys were answered with an error as a whole (`-CLUSTERDOWN`,
-//!   `-UNCERTAIN`), the others do not run; nor where the connection was killed meanwhile.
-//! - What its user may do counts when EXEC comes as well: `admit.rs`.
+//! Queued commands run at EXEC. None of them runs after DISCARD, or if EXEC is rejected.
+//! - Commands on keys form one mutation, or one read, so they are atomic.
+//! - Node and connection commands (`INFO`, `CONFIG SET`, `CLIENT KILL`) are *unlogged*. They run right after the
+//!   commands on keys, in order, and before the connection's next request. So a setting takes effect at the end of the
+//!   transaction, wherever it was queued. Only `SELECT` affects the commands queued after it.
+//! - Commands on eventual databases are unlogged too. They run one by one, not atomically.
+//! - Replies are in the order of the queued commands.
+//! - The unlogged commands do not run if the commands on keys failed as a whole (`-CLUSTERDOWN`, `-UNCERTAIN`), or if
+//!   the connection was killed meanwhile.
+//! - ACL permissions are checked again at EXEC (`admit.rs`).
 //!
-//! Not done here: `WITH` in a transaction, which has one level as a whole.
+//! `WITH` is not supported inside a transaction: one level applies to all of its commands.
 
 use crate::client::{Client, Flow, Request, reply_now, write_command};
 use crate::command::{
@@ -58,7 +57,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     }),
 ];
 
-/// What is done between MULTI and EXEC instead of being queued.
+/// Handlers for the commands that are not simply queued between MULTI and EXEC.
 pub(super) const BEFORE_EXEC: SessionHandlers = &[
     ("exec", |engine, client, request| {
         engine.exec(client, request.id)
@@ -72,7 +71,7 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
         client.session.unwatch();
         reply_now(client, Ok(Reply::Ok))
     }),
-    // These two are refused and spoil nothing, as in Redis.
+    // These two are rejected without aborting the transaction, as in Redis.
     ("multi", |_, client, _| {
         reply_now(
             client,
@@ -89,7 +88,7 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
     ("quit", run_now),
     ("select", |engine, client, request| {
         let flow = engine.queue(client, request);
-        // What stands behind it is on another database.
+        // Commands queued from here on use the new database.
         if let Some(transaction) = &mut client.session.transaction
             && !transaction.broken
             && let Some(db) = database(request.args.get(1))
@@ -98,7 +97,7 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
         }
         flow
     }),
-    // The commands on keys run first: as whoever it was.
+    // The commands on keys run first, so they would run as the previous user.
     ("auth", reject_in_multi),
     ("hello", |engine, client, request| {
         let logs_in = (2..request.args.len()).any(|at| request.args.is(at, "auth"));
@@ -112,20 +111,20 @@ pub(super) const BEFORE_EXEC: SessionHandlers = &[
     ("client|reply", |engine, client, request| {
         match request.args.is(2, "on") {
             true => engine.queue(client, request),
-            // A reply that is left out would tear that of EXEC.
+            // A suppressed reply would leave EXEC's array incomplete.
             false => engine.refuse(client, NOT_ALLOWED),
         }
     }),
 ];
 
-/// What holds for the commands behind it, while those on keys run first.
+/// Rejects a command that should affect the ones queued after it, but cannot, because commands on keys run first.
 fn reject_in_multi(engine: &mut Engine, client: &mut Client, _: Request<'_>) -> Flow {
     engine.refuse(client, NOT_ALLOWED)
 }
 
 const NOT_ALLOWED: Error = Error::fixed("ERR Command not allowed inside a transaction");
 
-/// Does what the command does outside of a transaction.
+/// Runs the command immediately, as outside a transaction.
 fn run_now(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     session_handler(request.spec)(engine, client, request)
 }
@@ -135,7 +134,7 @@ impl Engine {
     pub(super) fn queue(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { spec, args, .. } = request;
         let is_forbidden = spec.route == Route::Session && spec.flags.has(Flags::NO_MULTI);
-        // A Sentinel that still knows the old source would have all keys replaced, in a transaction.
+        // Sentinel sends REPLICAOF in a transaction. One that still knows the old source would replace all keys.
         if is_forbidden || is_replicaof_command(spec) {
             return self.refuse(client, NOT_ALLOWED);
         }
@@ -186,13 +185,13 @@ impl Engine {
         reply_now(client, Ok(Reply::Simple("QUEUED")))
     }
 
-    /// Sends the queued commands on keys as one mutation, or as one read where none of them writes.
-    /// Where there are others, EXEC comes again until they are done, too.
+    /// Sends the queued commands on keys as one mutation, or as one read if none of them writes. If there are unlogged
+    /// commands, EXEC is dispatched again until they have run too.
     fn exec(&mut self, client: &mut Client, id: u64) -> Flow {
         if client.session.is_executing() {
             return self.execute_unlogged(client, id);
         }
-        // What WATCH asked for must be here first.
+        // Wait for the key versions that WATCH requested.
         let held = client.awaits_version() || client.has_remote();
         if held || self.awaits_old_routes(client) {
             return Flow::Wait;
@@ -214,7 +213,7 @@ impl Engine {
             client.refuse(error);
             return Flow::Continue;
         }
-        // A database may have become eventual since.
+        // A database may have become eventual since the command was queued.
         let has_eventual = || {
             transaction
                 .queued
@@ -224,7 +223,7 @@ impl Engine {
         let has_unlogged =
             transaction.has_session_commands || self.eventual.is_enabled() && has_eventual();
         if has_unlogged && !client.is_idle() {
-            // The reply that is kept for it stands alone.
+            // The reply that is captured for EXEC must be the only one pending.
             client.session.transaction = Some(transaction);
             return Flow::Wait;
         }
@@ -324,8 +323,8 @@ impl Engine {
         }
     }
 
-    /// Goes on with a transaction whose commands on keys were sent: once they have been answered,
-    /// the others run, and every reply goes to its place.
+    /// Continues a transaction whose commands on keys were sent. Once their reply has arrived, runs the unlogged
+    /// commands and merges all replies in queue order.
     fn execute_unlogged(&mut self, client: &mut Client, id: u64) -> Flow {
         let Some(transaction) = &mut client.session.transaction else {
             return Flow::Continue;
@@ -338,7 +337,7 @@ impl Engine {
                     client.reply(&Reply::Raw(format!("*{count}\r\n").into_bytes().into()));
                     (reply, used)
                 }
-                // Refused: nothing of it happens.
+                // The transaction was rejected, so the unlogged commands do not run either.
                 _ => {
                     client.session.transaction = None;
                     client.reply(&Reply::Raw(reply.into()));
@@ -361,7 +360,7 @@ impl Engine {
             transaction.progress = ExecPhase::SessionCommands(Vec::new(), 0);
             let Some(queued) = transaction.queued.pop_front() else {
                 if !is_idle {
-                    // What is pushed meanwhile would stand among the replies.
+                    // Keep holding push messages: they would land inside EXEC's array.
                     transaction.progress = ExecPhase::SessionCommands(replies, at);
                     return Flow::Wait;
                 }
@@ -393,7 +392,7 @@ impl Engine {
         Flow::Continue
     }
 
-    /// Whether a queued command is no part of the mutation: it is not on keys, or on those of an eventual database.
+    /// Whether a queued command runs outside the mutation: a session command, or one on an eventual database.
     fn is_unlogged(&self, spec: &Spec, db: u8) -> bool {
         spec.route == Route::Session || (self.eventual.has(db) && is_eventual(spec))
     }
@@ -412,7 +411,7 @@ impl Engine {
         client.session.watched_bytes == 0 && queued.all(|one| self.is_queued_unlogged(one))
     }
 
-    /// WATCH: notes the keys' versions, behind the writes of this connection.
+    /// WATCH: records the keys' versions, ordered after this connection's writes.
     fn watch(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
         let Request { id, args, .. } = request;
         if self.eventual.has(client.session.db) {
@@ -471,7 +470,7 @@ impl Engine {
     }
 }
 
-/// What is watched counts as well: it travels with the commands.
+/// Watched keys count toward the size limit, because they are sent with the commands.
 fn too_large() -> Error {
     Error::fixed("ERR the transaction is too large")
 }

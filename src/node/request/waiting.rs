@@ -1,8 +1,8 @@
 //! WAIT and WAITAOF: how many other nodes have a connection's last write. And CLIENT UNBLOCK, which also ends
 //! waits for keys (`blocking`).
 //!
-//! Only the connection waits, on its core for nothing but an answer. The Raft core is asked again and
-//! again until the timeout, so that it waits for no connection that is gone.
+//! Only the connection blocks, not its core. The Raft core is polled in short rounds until the timeout, so that it does
+//! not keep waiting on behalf of a closed connection.
 
 use crate::client::{Client, Clients, Flow, Request};
 use crate::clock;
@@ -14,10 +14,10 @@ use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse,
 use crate::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::shard::{DEMOTED, UnblockReason};
 
-/// More nodes than there can be.
+/// Upper bound for the `replicas` argument; larger than any cluster.
 const REPLICAS_MAX: i64 = 254;
 
-/// `WAIT replicas timeout`: behind the connection's writes; 0 waits for ever.
+/// `WAIT replicas timeout`: runs after the connection's writes. A timeout of 0 waits forever.
 pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let Some(replicas) = parse_int(args.get(1)) else {
@@ -33,7 +33,7 @@ pub(super) fn wait(engine: &mut Engine, client: &mut Client, request: Request<'_
     Flow::Continue
 }
 
-/// `WAITAOF local replicas timeout`: syncs the logs where the writes did not.
+/// `WAITAOF local replicas timeout`: fsyncs the logs if the writes did not.
 pub(super) fn waitaof(engine: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
     let Request { id, args, .. } = request;
     let [Some(local), Some(replicas)] = [1, 2].map(|at| parse_int(args.get(at))) else {
@@ -99,8 +99,8 @@ pub(super) fn unblock(engine: &mut Engine, client: &mut Client, request: Request
     engine.query_all_cores(client, id, core_request, Continuation::Unblocked)
 }
 
-/// Ends the wait of one of this core's clients, as was `requester`. Answers how many there were, one or none;
-/// of a wait for a key, the shard will tell.
+/// Unblocks a client of this core. Returns the number of clients unblocked, 0 or 1; or `None` if the client is blocked
+/// on a key, in which case the shard responds to `requester`.
 pub(super) fn end_wait(
     engine: &mut Engine,
     session: u64,
@@ -141,14 +141,14 @@ pub(super) fn end_wait(
     Some(ended.len())
 }
 
-/// How long the Raft core is to wait before it answers.
+/// The timeout for the next poll of the Raft core.
 fn round_ms(awaited: &ReplicaWait) -> u64 {
     let remaining_ms = awaited.deadline_ms.saturating_sub(clock::monotonic_ms());
     remaining_ms.min(WAIT_ROUND_MS)
 }
 
-/// Asks once more where too few nodes have a write, the timeout has not come and the connection
-/// is still there; or ends the wait if the cluster has become a replica. Answers whether it did either.
+/// Polls again if too few nodes have the write, the timeout has not passed and the connection is open; or ends the wait
+/// if the cluster has become a replica. Returns whether it did either.
 pub(super) fn continue_wait(
     engine: &mut Engine,
     gather: &mut Gather,
@@ -188,7 +188,7 @@ pub(super) fn continue_wait(
 }
 
 impl ReplicaWait {
-    /// What WAIT or WAITAOF answer with what was found.
+    /// The WAIT or WAITAOF reply for the acks counted so far.
     pub(in crate::node) fn reply(&self) -> Reply<'static> {
         let others = Reply::count(self.acked);
         match self.on_disk {
@@ -198,8 +198,8 @@ impl ReplicaWait {
     }
 }
 
-/// Whether the connection has all replies before this one. In a transaction, as in Redis, nothing is
-/// waited for: its count is that of the moment.
+/// Whether the wait can start: all earlier replies are complete. In a transaction, as in Redis, the command does not
+/// block and returns the current count.
 fn may_wait(client: &Client) -> bool {
     client.is_idle() || client.session.is_executing()
 }

@@ -1,4 +1,4 @@
-//! Writes: into the turn's batch.
+//! Appends writes to the batch of the current event-loop iteration.
 
 use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{CACHE_SCRIPT, Group, Spec, durability_floor, has_uncached_script, mutation};
@@ -14,7 +14,7 @@ use crate::shard::Caller;
 use super::dispatch::Target;
 
 impl Engine {
-    /// A write: into the turn's batch.
+    /// Appends a client's write to the current batch.
     #[inline]
     pub(super) fn write(
         &mut self,
@@ -78,29 +78,29 @@ impl Engine {
             });
     }
 
-    /// The level at which a command is written, if its client has `requested` one or not.
+    /// The durability level of `command`: the `requested` or default one, raised to the command's minimum.
     #[inline]
     pub(super) fn write_level(&self, command: u16, requested: Option<Durability>) -> Durability {
         let floor = durability_floor(command, self.catalog.min_durability());
         requested.unwrap_or(self.levels.durability).max(floor)
     }
 
-    /// The same for any command on keys.
+    /// As [`Self::write_level`], for any command on keys.
     pub(super) fn durability(&self, requested: Option<Durability>) -> Durability {
         let level = requested.unwrap_or(self.levels.durability);
         level.max(self.catalog.min_durability())
     }
 
-    /// Has the batch be one for writes at `level`. Answers whether its replies wait for every voter;
-    /// `None` where it is known that the leader would refuse it.
+    /// Prepares the batch for a write at `level`. Returns whether its replies wait for every voter; `None` if the
+    /// leader is known to reject such a batch.
     #[inline]
     pub(in crate::node) fn batch_for(&mut self, level: Durability) -> Option<bool> {
         let all = level == Durability::All && self.status.raft.role != RaftRole::Standalone;
         (all == self.writes.requires_all_voters() || self.start_batch(all)).then_some(all)
     }
 
-    /// Begins a batch of writes whose replies wait for every voter, or one of writes whose do not:
-    /// the leader may refuse the former. False where it is known that it would.
+    /// Starts a new batch, whose replies wait for every voter if `all` is set. The two kinds are not mixed, because the
+    /// leader may reject an `all` batch. Returns false if it is known that it would.
     #[cold]
     fn start_batch(&mut self, all: bool) -> bool {
         if all && self.status.degraded.voters_missing {
@@ -113,7 +113,7 @@ impl Engine {
         true
     }
 
-    /// Has every shard keep a script that comes with a read, so that `EVALSHA_RO` finds it later.
+    /// Caches a read's script on every shard, so that `EVALSHA_RO` finds it later.
     /// Returns whether it added a command to the batch for that.
     #[cold]
     pub(super) fn cache_script(&mut self, spec: &Spec, args: Args<'_>) -> bool {

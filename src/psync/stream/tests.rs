@@ -64,12 +64,12 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
     assert_eq!(stream.views(6, 0)[0].index, None);
     assert_eq!(stream.views(7, 0)[0].index, Some(6));
 
-    // A sign of life, which counts.
+    // A ping advances the offset.
     assert!(stream.tick(BACKLOG, OutputLimit::default(), 2 * REPLICA_PING_MS));
     assert_eq!(take(&first), "*1\r\n$4\r\nPING\r\n");
     assert_eq!(stream.views(6, 0)[0].index, None);
 
-    // The connection is cut. What it has missed is still there, and it asks for the next byte.
+    // After a disconnect, the missed bytes are still in the backlog.
     drop(first);
     stream.append(piece("more", 7, false));
     let (again, is_partial) = stream.attach(request(Some((id.clone(), 27))), 0);
@@ -80,7 +80,7 @@ fn a_replica_starts_at_its_checkpoint_and_resumes_from_the_backlog() {
         let (_, is_partial) = stream.attach(request(Some((other.into(), next))), 0);
         assert!(!is_partial, "{other} {next}");
     }
-    // Blocks go as a whole.
+    // The backlog is trimmed in whole blocks.
     for index in 8..12 {
         let block = "x".repeat(BACKLOG_BLOCK_BYTES);
         stream.append(piece(&block, index, false));
@@ -93,7 +93,7 @@ fn a_slow_replica_is_disconnected_and_its_data_released() {
     let stream = stream(3 * BACKLOG_BLOCK_BYTES as u64);
     let (slow, _) = stream.attach(request(None), 0);
     let block = "x".repeat(BACKLOG_BLOCK_BYTES);
-    // Before its checkpoint begins, it needs nothing of that.
+    // Data before the replica's checkpoint does not count towards its limit.
     for index in 1..9 {
         stream.append(piece(&block, index, index == 8));
     }
@@ -108,7 +108,7 @@ fn a_slow_replica_is_disconnected_and_its_data_released() {
     assert_eq!(stream.0.state.lock().blocks.len(), 2);
     assert!(slow.start_at(8).is_none());
     drop(slow);
-    // Nobody comes for long.
+    // The backlog TTL passes without a replica.
     let limit = stream.0.state.lock().limit;
     stream.tick(BACKLOG, limit, clock::now_ms() + 1001);
     assert!(!stream.is_on());

@@ -1,12 +1,12 @@
-//! Asks voters whom they follow: the cheapest round for a read.
+//! Confirms leadership for a linearizable read by querying the voters' votes, the cheapest kind of round.
 //!
-//! A read only has to know that no other leader had been elected when it came. That is certain if a quorum,
-//! this node included, had not voted in a later term by then. So the leader asks as many voters as it
-//! needs, the nearest first. They answer from the vote on their disk, without openraft. Where one does not
-//! say yes in time, openraft's own round follows: a heartbeat to every member.
+//! A read only has to know that no other leader had been elected when it arrived. That is certain if a quorum, this
+//! node included, had not voted in a later term by then. So the leader queries as many voters as it needs, the nearest
+//! first. They respond from their persisted vote, without openraft. If one does not confirm in time, the leader falls
+//! back to openraft's round: a heartbeat to every member.
 //!
-//! A follower says whom it follows when it asks for a read index. In a group of three, its word and the
-//! leader's are a quorum, and the leader asks nobody.
+//! A follower includes its vote when it requests a read index. In a group of three, that vote and the leader's are a
+//! quorum, so no query is needed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -25,16 +25,16 @@ use crate::raft::types::Vote;
 
 use super::Group;
 
-/// Whom a node has voted for last, or obeys: on its disk, and no later vote was told to anybody.
+/// The leader that a node last voted for or accepted. The vote is on disk, and no peer has seen a later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CurrentVote {
     pub term: u64,
     pub leader: u64,
 }
 
-/// The way to the other voters, beside openraft's.
+/// Sends requests to the other voters, bypassing openraft.
 pub(super) struct Voters {
-    /// `None` once the group has stopped: they may know the group, and neither would ever be gone.
+    /// `None` once the group has stopped, to break a possible reference cycle.
     peers: RefCell<Option<Rc<dyn Peers>>>,
     addresses: Addresses,
     /// The vote that was saved last.
@@ -42,13 +42,13 @@ pub(super) struct Voters {
     stats: RefCell<BTreeMap<u64, VoterStats>>,
 }
 
-/// What is known of another voter's answers.
+/// Response statistics of another voter.
 #[derive(Default)]
 struct VoterStats {
-    /// How long one usually takes. It seems less with every round in which the voter was not asked,
-    /// so that it is again.
+    /// The typical round-trip time. It decays in each round that skips the voter, so that the voter is eventually tried
+    /// again.
     round_trip: Duration,
-    /// When it last could not be asked.
+    /// The time of the last request, if it failed.
     failed_at: Option<Instant>,
 }
 
@@ -70,12 +70,12 @@ impl Voters {
         self.vote.get()
     }
 
-    /// Asks nobody any more.
+    /// Drops the peers. No more requests are sent.
     pub(super) fn close(&self) {
         self.peers.take();
     }
 
-    /// Whether `id` says in time that it follows the leader of `vote`.
+    /// Whether `id` confirms within `timeout` that it follows the leader of `vote`.
     async fn confirm(&self, id: u64, vote: Vote, timeout: Duration) -> bool {
         let peers = self.peers.borrow().clone();
         let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
@@ -91,7 +91,7 @@ impl Voters {
         matches!(response, Ok(Ok(true)))
     }
 
-    /// Whether `id` says within `timeout` that it would lead, were it asked to.
+    /// Whether `id` confirms within `timeout` that it would accept a leadership transfer.
     pub(super) async fn would_lead(&self, id: u64, timeout: Duration) -> bool {
         let peers = self.peers.borrow().clone();
         let (Some(peers), Some(address)) = (peers, self.addresses.get(id)) else {
@@ -101,8 +101,7 @@ impl Voters {
         matches!(Glommio::timeout(timeout, request).await, Ok(Ok(true)))
     }
 
-    /// The `count` nearest of `voters`, and how long the slowest of them usually takes. `None` where
-    /// not as many can be asked.
+    /// The `count` nearest of `voters`, and the round-trip time of the slowest. `None` if too few are available.
     fn nearest(&self, mut voters: Vec<u64>, count: usize) -> Option<(Vec<u64>, Duration)> {
         let mut stats = self.stats.borrow_mut();
         let backoff = Duration::from_millis(READ_ROUND_BACKOFF_MS);
@@ -124,7 +123,7 @@ impl Voters {
 }
 
 impl Group {
-    /// Whom this node follows; itself where it leads.
+    /// This node's persisted vote. A leader's names itself.
     pub fn current_vote(&self) -> Option<CurrentVote> {
         let leader = self.voters.vote.get()?.leader_id;
         Some(CurrentVote {
@@ -133,28 +132,27 @@ impl Group {
         })
     }
 
-    /// Whether this node has voted for nobody else since the leader of `vote`.
+    /// Whether this node's last vote is still for the leader of `vote`.
     pub(in crate::raft) fn follows(&self, vote: Vote) -> bool {
         let saved = self.voters.vote.get();
         saved.is_some_and(|saved| saved.leader_id == vote.leader_id)
     }
 
-    /// The index to read at, where as many voters as make a quorum with this one say that they
-    /// follow it. `requester`: one of them that has said whom it follows after the read had come.
-    /// `None`: nobody can tell that way.
+    /// Returns a read index if a quorum confirms this node as leader, or `None` if this method cannot confirm it.
+    /// `requester` is a member and the vote that it reported after the read arrived.
     pub(super) async fn quick_round(&self, requester: Option<(u64, CurrentVote)>) -> Option<u64> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
             return None;
         }
-        // Taken before the index: one that is taken behind it may be for another leader, elected
-        // meanwhile, whom the voters follow, too.
+        // Read the vote before the index. A vote read afterwards could be for a newly elected leader, which the voters
+        // would confirm too.
         let vote = self.voters.vote.get()?;
         let leader = vote.leader_id;
         if leader.node_id != *self.raft.node_id() {
             return None;
         }
-        // The lease that is looked at here decides nothing: the voters do.
+        // Safety does not depend on this lease check, but on the voters' responses.
         let index = self.linearize(ReadPolicy::LeaseRead).await.ok()?;
         let confirms = |requester: CurrentVote| {
             (requester.term, requester.leader) == (leader.term, leader.node_id)
@@ -174,9 +172,8 @@ impl Group {
         confirmed.then_some(index)
     }
 
-    /// The voters that have been heard lately, but for this node and `requester`, and how many are
-    /// missing from a quorum with those two. `None` while voters change, or without this node among
-    /// them.
+    /// The recently responsive voters other than this node and `requester`, and how many more a quorum needs besides
+    /// those two. `None` in a joint configuration, or if this node is not a voter.
     fn other_voters(&self, requester: Option<u64>) -> Option<(Vec<u64>, usize)> {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -220,7 +217,7 @@ mod tests {
         let nearest = |count| voters.nearest(vec![1, 2, 3], count).map(|(ids, _)| ids);
         learn(1, 30, None);
         learn(2, 10, None);
-        // Nothing is known of one: it is found out.
+        // A voter without statistics is tried first.
         assert_eq!(nearest(1), Some(vec![3]));
         learn(3, 20, None);
         assert_eq!(nearest(1), Some(vec![2]));

@@ -1,4 +1,4 @@
-//! What a leader knows of its followers, and waiting for it.
+//! The leader's view of its followers' replication progress, and waits on that progress.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::limits::CAUGHT_UP_ENTRIES_MAX;
 use crate::raft::types::{LogId, Types};
 
 impl Group {
-    /// Gives a node that can be reached the time to receive the change that took its vote.
+    /// Waits up to one lease for node `id`, if it is reachable, to receive the change that demoted it.
     pub(super) async fn wait_until_informed(&self, id: u64) -> Result<(), ChangeError> {
         let changed = self.current_membership().log_id().map(|at| at.index);
         let lease = self.lease();
@@ -51,8 +51,8 @@ impl Group {
         Err(ChangeError::Timeout(reason))
     }
 
-    /// Refuses voters of whom no quorum can be reached: the group would stand still with them. A
-    /// new leader is given the time to hear of its followers.
+    /// Rejects a voter set without a reachable quorum, which would stall the group. Waits up to one lease, so that a
+    /// new leader can get responses from its followers.
     pub(super) async fn require_reachable_quorum(
         &self,
         voters: BTreeSet<u64>,
@@ -77,17 +77,17 @@ impl Group {
 }
 
 impl Group {
-    /// What the other members have, as far as this one knows; `None` where it does not lead.
+    /// The replication progress of the other members; `None` if this node is not the leader.
     pub fn progress(&self) -> Option<Vec<MemberProgress>> {
         let metrics = self.raft.metrics();
         progress_of(&metrics.borrow_watched())
     }
 
-    /// As [`progress`](Group::progress), once `enough` says so of it or, at the latest, at `deadline`. It
-    /// is asked whenever something has changed.
+    /// As [`progress`](Group::progress), but waits until `enough` accepts it or `deadline` passes. `enough` is called
+    /// after every change.
     ///
     /// # Errors
-    /// Where this member does not lead, or the group stopped.
+    /// If this member is not the leader, or the group stopped.
     pub async fn wait_for_progress(
         &self,
         deadline: Instant,
@@ -103,16 +103,16 @@ impl Group {
     }
 }
 
-/// What a leader knows of another member's copy of the log.
+/// A member's replication progress, as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberProgress {
     pub id: u64,
     pub is_voter: bool,
-    /// It has the places of entries, and nothing of what they say.
+    /// The member stores log ids but no payloads.
     pub is_witness: bool,
-    /// The last entry that it has; on disk, where the entry was proposed to be synced.
+    /// The member's last entry. It is on disk if it was proposed with `sync`.
     pub matched_index: Option<u64>,
-    /// When the newest request was sent that it has answered.
+    /// The send time of the newest request that the member has acknowledged.
     pub last_acked: Option<Instant>,
 }
 
@@ -144,13 +144,13 @@ pub(super) fn matched(leader: &RaftMetrics<Types>, id: u64) -> Option<LogId> {
     *leader.replication.as_ref()?.get(&id)?
 }
 
-/// When the newest request was sent to `id` that it has answered, as far as the leader knows.
+/// The send time of the newest request that `id` has acknowledged.
 pub(super) fn last_acked(leader: &RaftMetrics<Types>, id: u64) -> Option<Instant> {
     let acked = leader.heartbeat.as_ref()?.get(&id)?;
     acked.map(|at| at.real)
 }
 
-/// Whether `id` has answered the leader lately; the leader reaches itself.
+/// Whether `id` has responded to the leader within `lease`, or is the leader.
 pub(super) fn is_reachable(leader: &RaftMetrics<Types>, id: u64, lease: Duration) -> bool {
     id == leader.id || last_acked(leader, id).is_some_and(|at| at.elapsed() < lease)
 }

@@ -1,4 +1,4 @@
-//! A checkpoint that a leader sends.
+//! Installs a checkpoint that the leader sends.
 
 use std::io;
 
@@ -16,14 +16,14 @@ use crate::raft::peers::Checkpoint;
 use crate::raft::types::{LogId, Types, Vote};
 
 impl Group {
-    /// Takes in a checkpoint that `vote`'s leader sends, then installs it.
+    /// Receives a checkpoint from the leader of `vote`, then installs it.
     ///
-    /// It is received to its end before openraft hears of it: from then on an error stops the
-    /// group, and a connection that breaks is none.
+    /// The checkpoint is fully received before openraft sees it, because from then on any error stops the group, and a
+    /// broken connection must not.
     ///
     /// # Errors
-    /// It could not be received: nothing has changed, the sender may try again. Or the group has
-    /// stopped.
+    /// If the group has stopped, or the transfer failed. In the latter case nothing has changed, and the sender may
+    /// retry.
     pub(in crate::raft) async fn handle_install(
         &self,
         vote: Vote,
@@ -33,7 +33,7 @@ impl Group {
         let wanted = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            // Neither goes back: openraft will say no to what is not wanted here.
+            // Both metrics only increase, so openraft too will reject a checkpoint that is not wanted here.
             meta.last_log_id > metrics.last_applied && vote >= metrics.vote
         };
         let snapshot = if wanted {
@@ -61,7 +61,7 @@ impl Group {
         let installed = self.raft.install_full_snapshot(vote, checkpoint).await;
         let response = installed.map_err(to_io_error)?;
         hide_later_group(vote, response.vote)?;
-        // openraft answers at once if it knows these entries to be committed, even while they are
+        // openraft responds immediately if it knows these entries to be committed, even while they are
         // being written. The leader would count this node for `all` and `WAIT`.
         if response.vote == vote && last.is_some_and(|last| !self.is_durable(last)) {
             return Err(io::Error::other(

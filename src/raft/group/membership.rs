@@ -1,9 +1,8 @@
-//! Changes of who belongs to a group, one at a time.
+//! Membership changes, one at a time.
 //!
-//! Every change is made on the leader and is committed when it returns `Ok`. A voter is always a
-//! learner first, and a learner again before it goes: a change that was cut short by a failure
-//! leaves one of these states, and making it again finishes it. A joint configuration that a
-//! failure leaves is completed by whoever leads then, see `watch`.
+//! Every change is made on the leader, and is committed when it returns `Ok`. A voter joins as a learner, and is
+//! demoted before it is removed. An interrupted change leaves one of these states, and repeating it finishes it. The
+//! next leader completes a leftover joint configuration (see `watch`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,9 +25,9 @@ use super::{Group, Member};
 /// Why a change of membership was not made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeError {
-    /// It cannot be made as things stand; the text says why. Nothing was done.
+    /// The change is invalid in the current state, for the given reason. Nothing was done.
     Invalid(String),
-    /// Something that it needs did not happen in time; the text says what. It may be tried again.
+    /// The described precondition was not met in time. The change may be retried.
     Timeout(String),
     /// As for a proposal: refused, or uncertain.
     Unavailable(Unavailable),
@@ -56,7 +55,7 @@ pub(super) fn invalid<T>(reason: impl Into<String>) -> Result<T, ChangeError> {
 
 type Changes = ChangeMembers<u64, Node>;
 
-/// Why these cannot be the voters of a group: where witnesses are more than half of them, too few have data.
+/// Returns an error message if more than half of `voters` are witnesses, so that too few store data.
 pub fn too_many_witnesses(voters: &[Member]) -> Option<String> {
     let witnesses = voters.iter().filter(|one| one.is_witness).count();
     let others = voters.len() - witnesses;
@@ -69,11 +68,11 @@ pub fn too_many_witnesses(voters: &[Member]) -> Option<String> {
 }
 
 impl Group {
-    /// Begins a group whose first voters are `voters`, this node among them. To be called on one
-    /// node only; the others, started without first voters, hear of it from this one.
+    /// Bootstraps a group with `voters`, which must include this node. Call it on one node only: the others, started
+    /// without initial voters, learn of the group from this one.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where this node belongs to a group already or is not among them.
+    /// [`ChangeError::Invalid`] if this node already belongs to a group, or is not among `voters`.
     pub async fn initialize(&self, voters: &[Member]) -> Result<(), ChangeError> {
         if let Some(reason) = too_many_witnesses(voters) {
             return invalid(reason);
@@ -92,12 +91,10 @@ impl Group {
         }
     }
 
-    /// Adds a node that receives the log and has no vote. Does nothing where it is a member at
-    /// that address already.
+    /// Adds a learner. Does nothing if the node is already a member at that address.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where the id is a member's at another address, or the address
-    /// another member's.
+    /// [`ChangeError::Invalid`] if a member has the same id at another address, or another id at this address.
     pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
         let _guard = self.start_change().await?;
         let members = self.current_membership();
@@ -137,9 +134,8 @@ impl Group {
     /// Makes a learner a voter once it has nearly all of the log. Does nothing to a voter.
     ///
     /// # Errors
-    /// [`ChangeError::Timeout`] where it has not caught up within a minute, or the voters that can be
-    /// reached would be no quorum; [`ChangeError::Invalid`] where it is no member, or too many would be
-    /// witnesses.
+    /// [`ChangeError::Timeout`] if it has not caught up within a minute, or the reachable voters would not be a quorum;
+    /// [`ChangeError::Invalid`] if it is not a member, or too many voters would be witnesses.
     pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
         self.promote_within(id, Duration::from_millis(CATCH_UP_MS_MAX))
             .await
@@ -155,7 +151,7 @@ impl Group {
             return invalid(format!("node {id} is not a member"));
         }
         check_not_leaving(&self.current_membership(), id)?;
-        // Others may change the membership while this one waits.
+        // Other membership changes may run during this wait.
         self.wait_caught_up(id, timeout).await?;
         let _guard = self.start_change().await?;
         let members = self.current_membership();
@@ -169,23 +165,24 @@ impl Group {
         self.change(Changes::AddVoterIds([id].into())).await
     }
 
-    /// Takes a voter its vote; it goes on receiving the log. Does nothing to a learner. The leader
-    /// hands over first.
+    /// Demotes a voter to a learner. Does nothing to a learner. The leader transfers leadership instead of demoting
+    /// itself.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where it is no member or the only voter, or too many of the others would be
-    /// witnesses; [`ChangeError::Timeout`]
-    /// where the voters that can be reached would be no quorum; [`Unavailable::NotLeader`] where it
-    /// was the leader: ask the new one.
+    /// - [`ChangeError::Invalid`] if it is not a member or is the only voter, or too many remaining voters would be
+    ///   witnesses.
+    /// - [`ChangeError::Timeout`] if the reachable voters would not be a quorum.
+    /// - [`Unavailable::NotLeader`] if it was the leader: retry on the new one.
     pub async fn demote(&self, id: u64) -> Result<(), ChangeError> {
         let guard = self.start_change().await?;
         self.demote_locked(id, &guard).await
     }
 
-    /// Removes a node, voter or learner. The leader hands over first. A node that can be reached
-    /// hears that it has no vote any more; one that cannot does no harm when it comes back, as it
-    /// gets no pre-vote from those who hear their leader, nor from those who have a newer log. Its
-    /// id may come back, with the log and the vote that it left.
+    /// Removes a voter or learner. If that is the leader, it transfers leadership first.
+    ///
+    /// A reachable node learns that it was demoted. An unreachable one cannot disrupt the group when it returns,
+    /// because nodes with a live leader or a newer log deny its pre-vote. Its id may rejoin, but only with its old log
+    /// and vote.
     ///
     /// # Errors
     /// As [`demote`](Group::demote).
@@ -196,12 +193,11 @@ impl Group {
         self.change(Changes::RemoveNodes([id].into())).await
     }
 
-    /// Takes note that a member is at another address, or in another zone. Does nothing where that is known. A
-    /// member that was known to be at that address, and so is elsewhere now, gets the one that this one had.
+    /// Updates a member's address and zone, if they changed. If another member was recorded at the new address, it must
+    /// have moved too, and the two swap addresses.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where it is no member; or where it has data and had none, or the other way
-    /// round.
+    /// [`ChangeError::Invalid`] if it is not a member, or would change between witness and data node.
     pub async fn update_member(&self, member: Member) -> Result<(), ChangeError> {
         let _guard = self.start_change().await?;
         let members = self.current_membership();
@@ -233,8 +229,7 @@ impl Group {
         self.change(Changes::SetNodes(changed)).await
     }
 
-    /// Takes the one place of who changes the membership, on a leader, and completes what a
-    /// failure may have left.
+    /// Takes the membership change lock on the leader, and completes any leftover joint configuration.
     pub(super) async fn start_change(&self) -> Result<ChangeGuard, ChangeError> {
         self.require_leader()?;
         let busy = Unavailable::Busy("another membership change is in progress");
@@ -245,7 +240,7 @@ impl Group {
         Ok(guard)
     }
 
-    /// Refuses what only the leader can do.
+    /// Fails unless this node is a running leader.
     fn require_leader(&self) -> Result<(), Unavailable> {
         if self.stopping.get() || self.failure().is_some() {
             return Err(self.stop_reason());
@@ -256,7 +251,7 @@ impl Group {
         }
     }
 
-    /// Leaves a joint configuration for the newer of its two.
+    /// Moves from a joint configuration to its new voter set.
     pub(super) async fn complete_joint(&self) -> Result<(), ChangeError> {
         self.change(Changes::AddVoterIds(BTreeSet::new())).await
     }
@@ -299,8 +294,8 @@ impl Group {
         self.wait_applied(index, Instant::now() + timeout).await
     }
 
-    /// Whether this node is a member by an entry that no leader can truncate; if `as_voter`, one that is a voter or
-    /// leaves to become one.
+    /// Whether this node is a member by an entry that no leader can truncate. With `as_voter`, it must also be a voter,
+    /// or be leaving in a split to become one.
     pub fn is_committed_member(&self, as_voter: bool) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -324,7 +319,7 @@ impl Group {
         committed.ok_or(Unavailable::Uncertain.into())
     }
 
-    /// Makes a change, through a joint configuration where votes change.
+    /// Commits a change, through a joint configuration if the voters change.
     pub(super) async fn change(&self, changes: Changes) -> Result<(), ChangeError> {
         let before = *self.current_membership().log_id();
         let timeout = Duration::from_millis(MEMBERSHIP_CHANGE_MS_MAX);
@@ -335,7 +330,7 @@ impl Group {
             Ok(Err(RaftError::Fatal(fatal))) => self.map_fatal(&fatal).into(),
             Err(_elapsed) => Unavailable::Uncertain.into(),
         };
-        // A joint configuration may be there already, whatever became of the second step.
+        // The joint configuration may have been logged even though the second step failed.
         if *self.current_membership().log_id() == before {
             return Err(rejection);
         }
@@ -382,7 +377,7 @@ fn check_address_free(members: &StoredMembership, member: &Member) -> Result<(),
     }
 }
 
-/// The other member that is known to be at this one's address.
+/// The id of any other member recorded at `member`'s address.
 fn at_address(members: &StoredMembership, member: &Member) -> Option<u64> {
     let mut others = members.nodes().filter(|(id, _)| **id != member.id);
     let found = others.find(|(_, node)| node.addr == member.address);

@@ -1,4 +1,4 @@
-//! What a member of a group is told at its start.
+//! Startup options of a group member, and the openraft configuration derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,34 +12,30 @@ use crate::limits::{
     STATE_MACHINE_QUEUED_MAX,
 };
 
-/// What a member of a group needs to know to start.
+/// The options for starting a group member.
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// This node. An id must never come back without the log and the vote that it left.
+    /// This node's id. An id must never be reused without its log and vote.
     pub node_id: u64,
-    /// The first voters, used only where this node's log is empty; every one of them is given the
-    /// same list. Empty: this node waits until a leader adds it, or for
-    /// [`initialize`](super::Group::initialize).
+    /// The initial voters, used only if this node's log is empty. All of them must get the same list. If it is empty,
+    /// the node waits for a leader to add it, or for [`initialize`](super::Group::initialize).
     pub initial_voters: Vec<Member>,
-    /// How often a leader tells its followers that it is there; a fifth of it is the period of
-    /// the group's clock. It has to be longer than a round trip: a heartbeat that is not answered
-    /// before the next one is due does not count. A group of one node has no clock at all.
+    /// The leader's heartbeat interval; the group ticks five times per interval. It must exceed a round trip, because a
+    /// heartbeat that is not acknowledged before the next one is due does not count. A single-node group does not tick.
     pub heartbeat_ms: u64,
-    /// Bounds of the time without a leader after which a follower stands for election. The upper
-    /// one is also how long a leader may count on a quorum that answered, and how long a quorum
-    /// that stays silent leaves it the lead.
+    /// Bounds of the election timeout. The upper bound is also the leader's lease, and how long a leader stays in
+    /// office without responses from a quorum.
     pub election_ms_min: u64,
     pub election_ms_max: u64,
-    /// Whether this node votes and stands for election from its start on; see
-    /// [`may_vote`](super::Group::may_vote). A node that is the only voter does in any case.
+    /// Whether this node votes and campaigns from the start; see [`may_vote`](super::Group::may_vote). A sole voter
+    /// always does.
     pub may_vote: bool,
     /// This node is a witness, see [`Member::is_witness`].
     pub is_witness: bool,
 }
 
 impl GroupOptions {
-    /// A member of a cluster, at the default times: the next leader is known half a second to a
-    /// second after the last one has fallen silent.
+    /// A cluster member with the default timeouts, which give a failover in 0.5 to 1 second.
     pub fn member(node_id: u64, initial_voters: Vec<Member>) -> Self {
         GroupOptions {
             node_id,
@@ -57,12 +53,12 @@ impl GroupOptions {
         Self::member(node_id, vec![Member::new(node_id, address)])
     }
 
-    /// How long a leader may count on a quorum that answered.
+    /// The leader's lease: how long a quorum's acknowledgement remains valid.
     pub(super) fn lease(&self) -> Duration {
         Duration::from_millis(self.election_ms_max)
     }
 
-    /// `may_campaign` says whether this node stands for election from the start on.
+    /// Builds openraft's configuration. `may_campaign` enables elections from the start.
     pub(super) fn config(&self, may_campaign: bool) -> Result<Arc<Config>, Fatal> {
         let config = Config {
             cluster_name: "quorate".to_string(),
@@ -74,16 +70,16 @@ impl GroupOptions {
             enable_pre_vote: Some(true),
             // Without it, a leader that has lost its quorum can keep others from electing one.
             quorum_loss_probe_interval: Some(2 * self.election_ms_max + self.election_ms_min),
-            // A restarted leader stands for election again: only that tells it what is committed.
+            // A restarted leader must be re-elected, since only then does it learn the commit index.
             enable_leader_restore: Some(false),
             // Below `high`, a machine crash takes acknowledged entries from a follower's log. The
             // leader sends them again; until then that node must not vote, see `may_vote`.
             allow_log_reversion: Some(true),
-            // A follower that comes back is behind by what it has missed, not by what it waits.
+            // Keep the backoff short, so that it adds little to a returning follower's lag.
             backoff: self.backoff(),
-            // Checkpoints are made by bytes and time, by the node.
+            // The node triggers checkpoints itself, by bytes and time.
             snapshot_policy: SnapshotPolicy::Never,
-            // What goes is said each time, see `retention`.
+            // The log is purged explicitly; see `retention`.
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: REPLICATE_ENTRIES_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
@@ -100,7 +96,7 @@ impl GroupOptions {
         Ok(Arc::new(config))
     }
 
-    /// How long replication to an unreachable node waits before it tries again, time after time.
+    /// The backoff schedule for replication to an unreachable node, in openraft's syntax.
     fn backoff(&self) -> String {
         let (first, last) = (self.heartbeat_ms, self.election_ms_max);
         format!("{first}ms {}ms ..{last}ms", 2 * first)

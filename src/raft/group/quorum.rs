@@ -1,4 +1,4 @@
-//! Who leads, whether a quorum is there, and whether this member may vote.
+//! The current leader, quorum availability, and whether this member may vote.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use crate::raft::types::LogId;
 
 use super::{Group, Member};
 
-/// Who leads as far as a member knows. Cheap to take and to compare.
+/// The term and leader known to a member. Cheap to read and compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
-    /// The term's leader. It stays here until the next term, also where it is gone.
+    /// The term's leader. It remains set until the next term, even if that node is down.
     pub leader: Option<u64>,
 }
 
 impl Group {
-    /// Who leads, as far as this member knows. Costs a few loads: fit to be asked once a turn.
+    /// The known term and leader. Costs a few loads, so it can be polled every iteration.
     pub fn leadership(&self) -> Leadership {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -32,10 +32,10 @@ impl Group {
         }
     }
 
-    /// Resolves as soon as the leadership is another than `known`, to the new one.
+    /// Waits until the leadership differs from `known`, and returns the new one.
     ///
     /// # Errors
-    /// Where the group stopped instead.
+    /// If the group stopped first.
     pub async fn leadership_changed(&self, known: Leadership) -> Result<Leadership, Unavailable> {
         let mut server = self.raft.server_metrics();
         loop {
@@ -47,7 +47,7 @@ impl Group {
         }
     }
 
-    /// The leader with its address, where it is known and a member. Copies the address.
+    /// The leader, if it is known and a member. Copies its address.
     pub fn leader(&self) -> Option<Member> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -63,12 +63,10 @@ impl Group {
         group_of(hinted.unwrap_or_else(|| self.raft.metrics().borrow_watched().current_term))
     }
 
-    /// Whether a quorum is there as far as this member can know: on the leader, whether one has
-    /// answered within the longest election timeout; on a follower, whether the leader was heard
-    /// within it. Costs a few loads and a look at the clock.
+    /// Whether a quorum appears available. On the leader: a quorum responded within the maximum election timeout. On a
+    /// follower: the leader made contact within it. Costs a few loads and a clock read.
     ///
-    /// Where it is false, nothing proposed now is committed soon, and reads other than stale ones
-    /// will fail.
+    /// If false, proposals will not commit soon, and all but stale reads will fail.
     pub fn has_quorum(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -85,9 +83,8 @@ impl Group {
         }
     }
 
-    /// For how many ms this member has not heard of a leader; 0 on the leader itself, `None` where
-    /// it never did. For people: how old the state here is does not follow from it, as what is
-    /// heard may have been on its way for long.
+    /// Milliseconds since the last contact from a leader; 0 on the leader, `None` if there never was any. For display
+    /// only: it does not bound staleness, because a message may have been delayed.
     pub fn last_contact_ms(&self) -> Option<u64> {
         if self.is_leader() {
             return Some(0);
@@ -101,25 +98,23 @@ impl Group {
         Some(last_contact.elapsed().as_millis() as u64)
     }
 
-    /// Whether this node votes and stands for election; kept nowhere, it is the starter's to say.
+    /// Sets whether this node votes and campaigns. Not persisted: the caller decides at each start.
     ///
-    /// A node that may have lost entries that it had acknowledged (a machine crash at a durability
-    /// below `high`) must not vote before it has caught up with a leader: together with others that
-    /// never had them it could elect one that lacks them too. It follows and acknowledges as usual.
-    /// Being the only voter is the exception: there is nobody to catch up with.
+    /// A node that may have lost acknowledged entries (a machine crash at a durability below `high`) must not vote
+    /// until it has caught up with a leader. Together with nodes that never had them, it could elect a leader that
+    /// lacks them. It replicates and acknowledges as usual. A sole voter is exempt, since it has no one to catch up
+    /// with.
     pub fn may_vote(&self, allowed: bool) {
         self.vote_state.may_vote.set(allowed);
         self.vote_state.vote_floor.set(None);
         self.update_candidacy();
     }
 
-    /// Lets a node that may not vote do so for candidates whose log reaches `end`, and vote as
-    /// others do once its own log does.
+    /// Lets a non-voting node vote for candidates whose log reaches `end`, and vote normally once its own log does.
     ///
-    /// `end` is the largest [`log_end`](Group::log_end) of all voters that this node knows, each
-    /// asked after this node's start: then who has that has everything that anybody still has.
-    /// Without this, a group in which no quorum of others is left (all lost power, or one of two
-    /// did) would wait for ever for a leader to catch up with.
+    /// `end` must be the largest [`log_end`](Group::log_end) of all known voters, each queried after this node started.
+    /// A log that reaches it has every surviving entry. Without this, a group whose unaffected nodes are not a quorum
+    /// (all lost power, or one of two did) would wait forever for a leader.
     pub fn may_vote_for(&self, end: Option<Position>) {
         if self.vote_state.may_vote.get() {
             return;
@@ -131,7 +126,7 @@ impl Group {
         let group = self.clone();
         drop(Glommio::spawn(async move {
             let mut data = group.raft.data_metrics();
-            // Another word on who votes ends this one.
+            // A later call to `may_vote` or `may_vote_for` ends this task.
             while group.vote_state.vote_floor.get() == Some(end) {
                 if data.borrow_watched().last_log >= Some(end) {
                     return group.may_vote(true);
@@ -155,20 +150,20 @@ impl Group {
         voters.any(|voter| voter == server.id)
     }
 
-    /// Where this node's log ends.
+    /// The position of this node's last log entry.
     pub fn log_end(&self) -> Option<Position> {
         let data = self.raft.data_metrics();
         let data = data.borrow_watched();
         data.last_log.map(Position::from)
     }
 
-    /// Whether this node votes as others do, and would take the lead. See
-    /// [`may_vote`](Group::may_vote); for a moment after a restart it does not either.
+    /// Whether this node votes normally and may become leader; see [`may_vote`](Group::may_vote). Also false for one
+    /// lease after a restart.
     pub fn is_voting(&self) -> bool {
         self.vote_state.is_voting()
     }
 
-    /// Lets openraft stand for election, or keeps it from that.
+    /// Enables or disables elections in openraft, according to the current vote state.
     pub(super) fn update_candidacy(&self) {
         let is_willing = self.vote_state.is_voting() && !self.vote_state.is_shutting_down.get();
         let may_campaign = is_willing || self.is_sole_voter();
@@ -177,7 +172,7 @@ impl Group {
             .elect(may_campaign && !self.vote_state.is_witness);
     }
 
-    /// Whether no other vote than this node's counts.
+    /// Whether this node is the only voter, in both halves of a joint configuration.
     pub(super) fn is_sole_voter(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -188,7 +183,7 @@ impl Group {
         !configs.is_empty() && configs.iter().all(is_only_self)
     }
 
-    /// How long a leader may count on a quorum that answered.
+    /// The leader's lease: how long a quorum's acknowledgement remains valid.
     pub(super) fn lease(&self) -> Duration {
         self.vote_state.lease
     }

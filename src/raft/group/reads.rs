@@ -1,14 +1,14 @@
-//! What a linearizable read has to wait for.
+//! The read index for linearizable reads.
 //!
-//! A read is not stale when this node has applied all that was committed before the read came. The leader
-//! knows that index; but it must still be the leader. There are four ways to know that, the cheapest first:
+//! A read is linearizable once this node has applied everything that was committed before the read arrived. The leader
+//! knows that index, but must confirm that it is still the leader. There are four ways, cheapest first:
 //!
-//! 1. The node is the only one of its group: nobody else can lead.
-//! 2. By the lease, where the operator allows it: a quorum has promised lately to elect nobody else. Not in
-//!    a term in which this node has asked another one to take over: that vote waits for no promise.
-//! 3. Some voters say whom they follow ([`follows`](super::follows)).
-//! 4. openraft sends a heartbeat to all. Who has answered it is taken from this node's own account
-//!    ([`Answered`](crate::raft::peers::Answered)), not from openraft's.
+//! 1. The node is the group's only member.
+//! 2. The lease, if the operator allows it: a quorum recently promised not to elect another leader. Not valid in a term
+//!    in which this node started a leadership transfer, because that election ignores leases.
+//! 3. Enough voters report their vote ([`confirm_leader`](super::confirm_leader)).
+//! 4. openraft sends a heartbeat to all members. The acks are counted by this node's
+//!    [`AckTracker`](crate::raft::peers::AckTracker), not by openraft.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -28,22 +28,21 @@ use crate::raft::types::{self, Types};
 use super::{CurrentVote, Group};
 
 impl Group {
-    /// The index that has to be applied where a linearizable read is served, on this node or on
-    /// any other ([`wait_applied`](Group::wait_applied)): what is read behind it is no older than
-    /// what was acknowledged anywhere before this was called. At once for a group of one node, a
-    /// round to a quorum otherwise, and one round serves all who wait for it. Still, one call for
-    /// many reads costs less than many calls.
+    /// The index that any node must apply ([`wait_applied`](Group::wait_applied)) before it serves a linearizable read.
+    /// It covers every write acknowledged before this call.
+    ///
+    /// A single-node group returns immediately; others need a round trip to a quorum. Concurrent calls share a round,
+    /// but one call for many reads is still cheaper.
     ///
     /// # Errors
-    /// [`Unavailable::NotLeader`] where another node leads, [`Unavailable::NoLeader`] where none is
-    /// known or no quorum answered within the longest election timeout what was sent to it since
-    /// this was called.
+    /// [`Unavailable::NotLeader`] if another node leads. [`Unavailable::NoLeader`] if no leader is known, or no quorum
+    /// acknowledged a request sent after this call within the maximum election timeout.
     pub async fn read_index(&self) -> Result<u64, Unavailable> {
         self.read_index_for(None).await
     }
 
-    /// [`read_index`](Group::read_index) for reads of another node, which has said whom it follows
-    /// when it asked: with its word a group of three needs no round.
+    /// As [`read_index`](Group::read_index), for another node that sent its vote with the request. With that vote, a
+    /// group of three needs no round.
     ///
     /// # Errors
     /// As [`read_index`](Group::read_index).
@@ -57,16 +56,14 @@ impl Group {
         }
     }
 
-    /// [`read_index`](Group::read_index) without the round, where a quorum has answered recently
-    /// enough that no other leader can have been elected since. With the round for the rest of a term
-    /// in which this node has asked another one to take over.
+    /// As [`read_index`](Group::read_index), but without a round while the leader's lease is valid. After starting a
+    /// leadership transfer, it uses a round for the rest of the term.
     ///
-    /// That holds as long as no clock of the cluster runs faster or slower than by
-    /// [`CLOCK_DRIFT_PERMILLE`](crate::limits::CLOCK_DRIFT_PERMILLE): for those who trust theirs.
+    /// This is safe only if no clock in the cluster drifts by more than
+    /// [`CLOCK_DRIFT_PERMILLE`](crate::limits::CLOCK_DRIFT_PERMILLE).
     ///
     /// # Errors
-    /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] at once where the lease has
-    /// run out.
+    /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] immediately if the lease has expired.
     pub async fn read_lease(&self) -> Result<u64, Unavailable> {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::LeaseNeverExpires)
@@ -83,7 +80,7 @@ impl Group {
         }
     }
 
-    /// The last entry applied here. What is applied has been handed to the applier.
+    /// The index of the last entry passed to the applier.
     pub fn applied_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -93,7 +90,7 @@ impl Group {
     /// Waits until `index` is applied here.
     ///
     /// # Errors
-    /// [`Unavailable::Busy`] where it is not by `deadline`; where the group stopped.
+    /// [`Unavailable::Busy`] at `deadline`, or if the group stopped, the reason for that.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Unavailable> {
         if self.applied_index() >= Some(index) {
             return Ok(());
@@ -106,19 +103,19 @@ impl Group {
         self.watch_until(deadline, applied).await?.ok_or(timed_out)
     }
 
-    /// Whether a quorum has promised, to this node, to grant nobody else a vote yet.
+    /// Whether a quorum is still bound by its promise not to vote for another node.
     fn holds_lease(&self) -> bool {
         let acks = &self.vote_state.acks;
         self.is_quorum(|voter| self.vote_state.is_promised(acks.last_acked(voter)))
     }
 
-    /// A round to a quorum, held to this node's own account of what was answered: openraft begins
-    /// it, and may take it for answered too early (see [`Answered`]). Where it is not mistaken the
-    /// answers it heard are in that account when it is done, and nothing is waited for.
+    /// Confirms leadership with a quorum. openraft runs the round but may consider it complete too early, so the result
+    /// is checked against the [`AckTracker`]. If openraft was right, the acks are already recorded and the check does
+    /// not wait.
     ///
-    /// A quorum of which each has obeyed this node since the call had elected nobody else by then.
+    /// A quorum that accepted this leader's requests after the call cannot have elected another one before it.
     ///
-    /// [`Answered`]: crate::raft::peers::Answered
+    /// [`AckTracker`]: crate::raft::peers::AckTracker
     async fn read_round(&self, requester: Option<(u64, CurrentVote)>) -> Result<u64, Unavailable> {
         if let Some(index) = self.quick_round(requester).await {
             return Ok(index);
@@ -148,7 +145,7 @@ impl Group {
         Ok(())
     }
 
-    /// Whether a quorum has obeyed what was sent behind `mark`.
+    /// Whether a quorum has acknowledged requests sent after `mark`.
     fn is_confirmed(&self, mark: Mark) -> bool {
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::TrustStaleResponses) {
@@ -158,7 +155,7 @@ impl Group {
         self.is_quorum(|voter| acks.has_acked_after(voter, mark))
     }
 
-    /// Whether those voters of whom `counts` holds are a quorum together with this node.
+    /// Whether this node and the voters that satisfy `counts` form a quorum.
     fn is_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -188,8 +185,8 @@ impl Group {
         Ok(linearizer.read_log_id().index())
     }
 
-    /// The index to read at where nobody else can have acknowledged a write: this node is the only
-    /// one of the group, leads, and has applied an entry of its own term, so everything before it.
+    /// The read index if no other node can have acknowledged a write: this node is the only member, leads, and has
+    /// applied an entry of its current term.
     fn single_node_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -201,8 +198,7 @@ impl Group {
         (is_single_node && serves && in_current_term).then_some(applied.index)
     }
 
-    /// What `ready` makes of the group's standing, as soon as it makes anything of it; `None` where
-    /// that is not before `deadline`.
+    /// Waits until `ready` returns a value for the group's metrics. Returns `None` at `deadline`.
     pub(super) async fn watch_until<T>(
         &self,
         deadline: Instant,
@@ -224,11 +220,10 @@ impl Group {
         }
     }
 
-    /// Waits until `deadline`, for who comes back to something: a group that stops is not held for
-    /// as long.
+    /// Sleeps until `deadline`, but wakes early if the group stops, so that the task does not keep it alive.
     ///
     /// # Errors
-    /// Where the group stopped before.
+    /// If the group stopped first.
     pub(super) async fn sleep_until(&self, deadline: Instant) -> Result<(), Unavailable> {
         let mut server = self.raft.server_metrics();
         let stopped = async { while server.changed().await.is_ok() {} };

@@ -1,12 +1,12 @@
-//! How much of the log is kept behind a checkpoint that covers it.
+//! Decides how much of the log to keep once a checkpoint covers it.
 //!
-//! All of it goes where nobody lacks it. On the leader, a follower that can be reached and is not
-//! that far yet keeps what it lacks, for some checkpoints: one that was just given a checkpoint would
-//! otherwise find the log behind it gone, and be given the next, and so on for as long as there is
-//! load. One that cannot be reached keeps nothing: it is given a checkpoint when it is back.
+//! The covered log is purged unless a follower needs it. The leader retains entries for a reachable, lagging follower,
+//! for a limited number of checkpoints. Otherwise a follower that just installed a checkpoint would find the entries
+//! after it purged, and would get one checkpoint after another under load. Nothing is retained for an unreachable
+//! follower: it gets a checkpoint when it returns.
 //!
-//! Who does not lead knows of nobody's log and forgets its own up to its checkpoint. A new leader
-//! gives a checkpoint to whoever lacks what it forgot as a follower.
+//! A follower does not know the others' progress, and purges up to its checkpoint. If it becomes leader, it sends a
+//! checkpoint to nodes that need purged entries.
 //!
 //! A node that is short of disk space retains nothing: see [`Group::reclaim_log`].
 
@@ -25,33 +25,33 @@ use crate::rt;
 
 use super::Group;
 
-/// What follows from the last checkpoints.
+/// The recent checkpoints, which limit log retention.
 #[derive(Default)]
 pub(super) struct Retention {
-    /// Where they end, as many as a follower may lag behind.
+    /// The last indexes of recent checkpoints, as many as a follower may lag.
     ends: RefCell<VecDeque<u64>>,
-    /// How many were completed.
+    /// The number of completed checkpoints.
     completed: Cell<u64>,
     /// A task of [`Group::reclaim_log`] is running.
     is_reclaiming: Cell<bool>,
 }
 
-/// A complete checkpoint, as far as the log before it goes.
+/// The purge bounds of a completed checkpoint.
 #[derive(Debug, Clone, Copy)]
 struct PurgeBounds {
-    /// Where it ends.
+    /// The checkpoint's last index.
     index: u64,
-    /// Up to here the log goes, whoever lacks it.
+    /// The log is purged up to here even if a follower needs it.
     floor: u64,
-    /// Counts the completed ones.
+    /// The checkpoint's sequence number.
     number: u64,
 }
 
 impl Retention {
-    /// A checkpoint that ends at `index` is complete.
+    /// Records a completed checkpoint that ends at `index`.
     fn complete(&self, index: u64) -> PurgeBounds {
         let mut ends = self.ends.borrow_mut();
-        // Another one of the same state leaves nobody further behind.
+        // A repeated checkpoint of the same state does not count against lagging followers.
         if ends.back() != Some(&index) {
             ends.push_back(index);
         }
@@ -74,8 +74,8 @@ impl Retention {
 }
 
 impl Group {
-    /// Forgets the log up to `index`, where a checkpoint ends, as far as nobody lacks it: that
-    /// is done after this resolves.
+    /// Starts purging the log up to `index`, the end of a checkpoint, in the background. Entries that followers need
+    /// are kept.
     pub(super) async fn start_purge(&self, index: u64) {
         let completed = self.vote_state.retention.complete(index);
         self.await_known(index).await;
@@ -147,15 +147,15 @@ impl Group {
         Some(())
     }
 
-    /// Forgets more and more of the log that a checkpoint covers, as followers come to have it or go
-    /// away, until another checkpoint is complete.
+    /// Purges the log that `checkpoint` covers step by step, as followers catch up or become unreachable. Ends when a
+    /// newer checkpoint completes.
     async fn purge_gradually(&self, checkpoint: PurgeBounds) {
         let PurgeBounds { index, floor, .. } = checkpoint;
         let is_newest = || self.vote_state.retention.is_newest(checkpoint);
         let mut purged = 0;
         while is_newest() && !self.stopping.get() {
             let upto = index.min(self.min_matched_index()).max(floor);
-            // A group that stopped meanwhile forgets nothing; the checkpoint stands all the same.
+            // If the group has stopped meanwhile, nothing is purged, but the checkpoint is valid.
             if upto > purged && self.raft.trigger().purge_log(upto).await.is_err() {
                 return;
             }
@@ -167,7 +167,7 @@ impl Group {
         }
     }
 
-    /// What every follower that can be reached has; without end where there is none.
+    /// The lowest matched index among reachable followers; `u64::MAX` if there are none.
     fn min_matched_index(&self) -> u64 {
         let timeout = self.lease() * FOLLOWER_REACHABLE_LEASES;
         let is_reachable =
@@ -198,7 +198,7 @@ mod tests {
         let retention = Retention::default();
         let all: Vec<PurgeBounds> = (0..9).map(|_| retention.complete(10)).collect();
         assert!(all.iter().all(|one| one.floor == 0), "{all:?}");
-        // One task at a time forgets, also where the end is the same.
+        // Only one purge task stays active, even if the indexes are equal.
         let newest = all.iter().filter(|one| retention.is_newest(**one));
         assert_eq!(newest.count(), 1);
     }

@@ -1,5 +1,5 @@
-//! Peers' requests on their way into the core. Whoever receives them hands them over here, so that
-//! a member that may not vote does not, and hears its leader.
+//! Handlers for peers' Raft requests. All requests pass through here before openraft's core, to enforce voting
+//! restrictions and to record contact with the leader.
 
 use std::io;
 use std::time::Instant;
@@ -17,7 +17,7 @@ use super::Group;
 use super::split::FORK_POLL;
 
 impl Group {
-    /// Entries, or a heartbeat, of a leader.
+    /// Handles a leader's entries or heartbeat.
     pub(in crate::raft) async fn handle_append(
         &self,
         mut request: AppendEntriesRequest<Types>,
@@ -54,8 +54,8 @@ impl Group {
         Ok(response)
     }
 
-    /// Refuses entries that would replace applied ones. A learner meets them if it has outlived a crash in which all
-    /// voters lost unsynced entries; openraft would skip them as known.
+    /// Rejects entries that would replace applied ones. A learner can receive such entries if it survived a crash in
+    /// which all voters lost unsynced entries; openraft would skip them as already known.
     fn reject_if_diverged(&self, request: &AppendEntriesRequest<Types>) -> io::Result<()> {
         let Some(committed) = self.raft.metrics().borrow_watched().local_committed else {
             return Ok(());
@@ -73,9 +73,9 @@ impl Group {
         Err(io::Error::other(reason))
     }
 
-    /// Nothing is acknowledged to the leader of `vote` that storage has not completed.
+    /// Asserts that storage has completed `last` before it is acknowledged to the leader of `vote`.
     fn assert_written(&self, vote: Vote, last: LogId) {
-        // The simulator has to find this one without the assertion.
+        // The simulator must detect this planted bug without the assertion.
         #[cfg(feature = "sim")]
         if crate::rt::sim::has_bug(crate::rt::sim::Bug::VoteOvertakesAppends) {
             return;
@@ -91,10 +91,10 @@ impl Group {
         checkpoint.is_some_and(|meta| meta.position.index >= id.index)
     }
 
-    /// A candidate's request for this node's vote.
+    /// Handles a vote request.
     ///
     /// # Errors
-    /// Where there is to be no answer.
+    /// If this node must not respond to the candidate.
     pub(in crate::raft) async fn handle_vote(
         &self,
         request: VoteRequest<Types>,
@@ -113,10 +113,10 @@ impl Group {
         Ok(response)
     }
 
-    /// A future candidate's question whether it would get this node's vote.
+    /// Handles a pre-vote request.
     ///
     /// # Errors
-    /// Where there is to be no answer.
+    /// If this node must not respond to the candidate.
     pub(in crate::raft) async fn handle_pre_vote(
         &self,
         request: VoteRequest<Types>,
@@ -131,10 +131,10 @@ impl Group {
         Ok(response)
     }
 
-    /// A leader's word that it leaves the lead to a node, this one or another.
+    /// Handles a leader's announcement that it transfers leadership, to this node or another.
     ///
     /// # Errors
-    /// Where there is to be no answer.
+    /// If this node is stalled or stopped, or is the target and declines.
     pub(in crate::raft) async fn handle_transfer(
         &self,
         request: TransferLeaderRequest<Types>,
@@ -154,8 +154,8 @@ impl Group {
         Err(io::Error::other("this node is not voting at present"))
     }
 
-    /// A leader was obeyed, as by [`handle_append`](Group::handle_append): for who asks the core
-    /// itself.
+    /// Records contact with an accepted leader, for callers that do not wait for
+    /// [`handle_append`](Group::handle_append).
     pub(in crate::raft) fn record_leader_contact(&self) {
         self.vote_state
             .last_leader_contact

@@ -39,7 +39,7 @@ pub(super) struct SplitState {
 }
 
 impl Group {
-    /// The id of this group; 0 before the first split, and on a node that is no member yet.
+    /// The id of this group; 0 before the first split, or if this node is not a member yet.
     pub fn id(&self) -> u16 {
         let metrics = self.raft.metrics();
         let at = *metrics.borrow_watched().membership_config.log_id();
@@ -64,7 +64,7 @@ impl Group {
         lineage::leaving_group(self.current_membership().membership())
     }
 
-    /// Whether a split entry has this node leave, and it has not forked yet.
+    /// Whether a split entry marks this node as leaving, and it has not forked yet.
     pub fn is_leaving_group(&self) -> bool {
         self.destination(self.current_membership().membership())
             .is_some()
@@ -78,11 +78,11 @@ impl Group {
         node.is_some_and(|node| node.leaves_for.is_none())
     }
 
-    /// Has the learners `ids` leave as the voters of `group`, and resolves once that is committed. For `epoch`, see
+    /// Splits off the learners `ids` as the voters of `group`, and resolves once that is committed. For `epoch`, see
     /// [`Destination`]. Whatever the result, [`Group::replicates_to`] reflects it by then.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] if one is no learner with data, or another split is under way.
+    /// [`ChangeError::Invalid`] if one of them is not a learner with data, or another split is in progress.
     pub async fn split(
         &self,
         ids: &[u64],
@@ -131,7 +131,7 @@ impl Group {
         }
     }
 
-    /// Notes a split entry that the log ends with at the start.
+    /// Restores the split state at startup, if the log ends with a split entry.
     pub(super) async fn restore_split(&self) {
         let query = self.raft.with_raft_state(|state| {
             let effective = state.membership_state.effective();
@@ -182,7 +182,7 @@ impl Group {
         is_truncated.then_some(stop)
     }
 
-    /// The split entry that names this node, if its log ends with one; the fork entry that follows it.
+    /// If the log ends with a split entry that names this node, returns its id and the fork entry to append.
     fn pending_fork(&self) -> Option<(LogId, Entry)> {
         let members = self.current_membership();
         let (split, to) = (
@@ -258,7 +258,7 @@ impl Group {
     /// the candidate is lost.
     ///
     /// # Errors
-    /// It has not forked in time.
+    /// If this node has not forked in time.
     pub(super) async fn fork_for(&self, request: &VoteRequest<Types>) -> io::Result<()> {
         let last = request.last_log_id;
         let Some(last) = last.filter(|last| lineage::is_fork(last.leader_id.node_id)) else {

@@ -1,4 +1,4 @@
-//! A member whose disk is full or stalled.
+//! Keeps a member responsive while its disk is full or stalled.
 //!
 //! Such a member cannot save a vote, so openraft's core blocks at the next election (see
 //! `pending_io.rs`). The others elect and commit without it. Until the disk recovers, the member
@@ -54,7 +54,7 @@ impl Group {
         }
     }
 
-    /// The leader that was heard recently while the core is stuck. It overrides openraft's metrics.
+    /// The leader that made contact recently, if the core is stuck. It overrides openraft's metrics.
     pub(super) fn leader_hint(&self) -> Option<LeaderId> {
         if !self.is_core_stuck() {
             return None;
@@ -65,7 +65,7 @@ impl Group {
             .then_some(vote.leader_id)
     }
 
-    /// Stops openraft's core, also if it is stuck. Nobody was told of the write that is abandoned then.
+    /// Stops openraft's core, even if it is stuck. The write that is then abandoned was never acknowledged.
     pub(super) async fn shut_down_core(&self) {
         let mut shutdown = pin!(self.raft.shutdown());
         loop {

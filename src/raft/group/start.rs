@@ -1,4 +1,4 @@
-//! From what lies on disk to a running group.
+//! Starts a group from its log, vote and checkpoint.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,16 +24,15 @@ use super::vote_state::VoteState;
 use super::{Group, GroupOptions, Member};
 
 impl Group {
-    /// Starts this member on the calling executor, in the calling task's queue. `peers` is its way
-    /// to other nodes.
+    /// Starts this member on the calling executor, in the calling task's queue. It reaches other nodes through `peers`.
     ///
     /// A single voter stands for election at once. The applier's state must be that of its
-    /// checkpoint; the log behind it is applied again before
+    /// checkpoint; the log after it is applied again before
     /// [`wait_leader_and_recovered`](Group::wait_leader_and_recovered) resolves.
     ///
     /// # Errors
-    /// [`Fatal::Corrupt`] where log, vote and checkpoint contradict each other, [`Fatal::Setup`]
-    /// where the options do.
+    /// [`Fatal::Corrupt`] if the log, vote and checkpoint are inconsistent; [`Fatal::Setup`] if the options are
+    /// invalid.
     pub(in crate::raft) async fn start_with(
         options: GroupOptions,
         log: Rc<dyn Log>,
@@ -93,9 +92,8 @@ impl Group {
         Ok(group)
     }
 
-    /// Stands for election at once where no other vote is needed. Others that are needed may have
-    /// been promised to a leader before this node's restart: it stays quiet while one may count on
-    /// that.
+    /// Starts an election immediately if this node is the only voter. Otherwise a restarted node neither votes nor
+    /// campaigns for one lease, since a leader may still rely on its earlier promise.
     async fn elect_if_sole_voter(&self) {
         let id = *self.raft.node_id();
         let is_sole_voter = self.raft.with_raft_state(move |state| {
@@ -104,7 +102,7 @@ impl Group {
         });
         if is_sole_voter.await == Ok(true) {
             self.vote_state.abstain_until.set(None);
-            // Failing means that the core stopped: the first proposal will say so.
+            // An error means that the core stopped, which the first proposal will report.
             self.raft.trigger().elect(false).await.ok();
         } else if let Some(until) = self.vote_state.abstain_until.get() {
             let group = self.clone();
@@ -125,7 +123,7 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> Fatal {
     }
 }
 
-/// Whether nothing was ever logged here. Refuses a log that begins behind the checkpoint's end.
+/// Fails if entries are missing between the checkpoint and the log. Returns whether nothing was ever logged.
 fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     let checkpoint = applier.checkpoint().map(|meta| meta.position);
     let purged = log.purged();
@@ -139,8 +137,8 @@ fn check_no_gap(log: &dyn Log, applier: &dyn Applier) -> Result<bool, Fatal> {
     Ok(log.last().is_none() && purged.is_none() && checkpoint.is_none())
 }
 
-/// Writes the record by which a group begins with `voters`, on disk before anything else may happen.
-/// At the very first position it is the same on each of them, so that their logs agree.
+/// Writes and syncs the membership entry that starts a group with `voters`. At index 0 it is identical on every voter,
+/// so their logs agree.
 pub(in crate::raft) async fn write_membership(
     log: &dyn Log,
     position: Position,
@@ -157,11 +155,11 @@ pub(in crate::raft) async fn write_membership(
     append(log, vec![types::record(entry)]).await
 }
 
-/// Appends to the log of a group that does not run.
+/// Appends to the log of a group that is not running.
 pub(in crate::raft) async fn append(log: &dyn Log, records: Vec<Record>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     let done = move |result| {
-        // The receiver waits below; it cannot be gone.
+        // Cannot fail: the receiver is awaited below.
         let _ = done.send(result);
     };
     log.append(records, Box::new(done));

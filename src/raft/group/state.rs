@@ -1,4 +1,4 @@
-//! How a group stands, for `INFO raft` and for people.
+//! A detailed view of a group's state, for `INFO raft` and other diagnostics.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::raft::types::Node;
 use super::followers::{last_acked, matched};
 use super::{Group, Member};
 
-/// What a member does in its group.
+/// A member's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Receives the log, has no vote.
@@ -44,8 +44,8 @@ pub struct MemberState {
     pub leaves_for: Option<u16>,
     /// The last entry that it is known to have. Only the leader knows of others.
     pub matched_index: Option<u64>,
-    /// For how many ms it has not answered the leader, or, where it leads, been heard; 0 for the
-    /// member that is asked. `None` where it never did, and between followers.
+    /// Milliseconds since the last contact with this member; 0 for the local one. `None` if there never was any, and
+    /// between followers.
     pub last_contact_ms: Option<u64>,
     /// Whether it was in contact within the longest election timeout.
     pub is_reachable: bool,
@@ -58,7 +58,7 @@ pub struct State {
     pub node_id: u64,
     pub role: Role,
     pub term: u64,
-    /// Terms that began since this member started: elections, by whomever.
+    /// The number of terms, and so of elections by any node, since this member started.
     pub terms_started: u64,
     /// The leader, as far as this member knows.
     pub leader: Option<u64>,
@@ -67,7 +67,7 @@ pub struct State {
     pub applied_index: Option<u64>,
     /// The end of the newest checkpoint.
     pub checkpoint_index: Option<u64>,
-    /// The last entry that the log no longer has.
+    /// The last purged entry.
     pub purged_index: Option<u64>,
     pub voters: Vec<Member>,
     pub learners: Vec<Member>,
@@ -76,14 +76,14 @@ pub struct State {
     /// See [`Group::has_quorum`] and [`Group::is_voting`].
     pub has_quorum: bool,
     pub is_voting: bool,
-    /// Whether a change of votes is half made.
+    /// Whether the group is in a joint configuration.
     pub is_changing: bool,
     /// Why this member no longer works.
     pub failure: Option<String>,
 }
 
 impl Group {
-    /// Where in the log the present membership stands: another one stands elsewhere.
+    /// The log index of the current membership. It changes whenever the membership does.
     pub fn membership_index(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -99,7 +99,7 @@ impl Group {
         self.vote_state.is_witness
     }
 
-    /// The other voters with their addresses, where this node is one. Copies them.
+    /// The ids and addresses of the other voters; empty unless this node is a voter.
     pub(in crate::raft) fn voter_peers(&self) -> Vec<(u64, String)> {
         let members = self.current_membership();
         let voters: Vec<u64> = members.voter_ids().collect();
@@ -111,7 +111,7 @@ impl Group {
         others.map(|(id, node)| (*id, node.addr.clone())).collect()
     }
 
-    /// How this group stands. Copies the membership: for people, not for a hot path.
+    /// The group's current state. Copies the membership, so not for hot paths.
     pub fn state(&self) -> State {
         let failure = self.failure();
         let (has_quorum, is_voting) = (self.has_quorum(), self.is_voting());

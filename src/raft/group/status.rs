@@ -14,25 +14,24 @@ pub struct Status {
     /// Who leads in this term, as far as this member knows.
     pub leader: Option<u64>,
     pub leads: bool,
-    /// It is the group's only member and leads, with an entry of its own term applied (and so
-    /// everything before it): nobody else can have acknowledged a write. So it stays after a
-    /// failure.
+    /// This node is the only member, leads, and has applied an entry of its current term, so no other node can have
+    /// acknowledged a write. Remains set after a failure.
     pub is_single_node: bool,
-    /// It no longer works.
+    /// openraft's core has stopped or failed.
     pub failed: bool,
-    /// A quorum is there, as far as this member can know.
+    /// See [`Group::has_quorum`].
     pub has_quorum: bool,
 }
 
 impl Group {
-    /// Where a member is reached.
+    /// The address of member `id`.
     pub fn address_of(&self, id: u64) -> Option<NodeAddress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.get_node(&id)?.addr.parse().ok()
     }
 
-    /// How this member stands. A few dozen nanoseconds.
+    /// This member's Raft status. Takes a few dozen nanoseconds.
     pub fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,8 +1,8 @@
-//! Handing leadership over to another node.
+//! Leadership transfer.
 //!
-//! openraft asks the successor once only, and does not lead on whatever that says. So it is asked here first
-//! whether it would take over: one that has just started may have promised its vote before, and one that is
-//! stopping itself would be gone again at once.
+//! openraft sends the transfer request only once, and stops leading whatever the response. So the successor is first
+//! asked whether it would accept. A node that just started may still be bound by an earlier lease, and one that is
+//! shutting down would lead only briefly.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -22,21 +22,20 @@ use super::membership::{ChangeError, invalid};
 use super::vote_state::ChangeGuard;
 use super::{Group, Member};
 
-/// How many leases a new leader is waited for: where the successor dies meanwhile, the others elect somebody.
+/// How many leases to wait for a new leader. Allows for an election if the successor dies.
 const NEW_LEADER_TIMEOUT_LEASES: u32 = 6;
 
-/// How many leases somebody is waited for who would take over. Who has just started does not for the length of
-/// one.
+/// How many leases to wait for a willing successor. A restarted node declines for one lease.
 const SUCCESSOR_TIMEOUT_LEASES: u32 = 2;
 
 impl Group {
-    /// Hands leadership over to the voter `to`, or to the one that has the most of the log, and
-    /// resolves to the new leader. What is proposed meanwhile is refused as without a leader, for
-    /// a few round trips where the successor is up to date.
+    /// Transfers leadership to the voter `to`, or else to the most up-to-date one, and returns the new leader.
+    /// Meanwhile proposals are rejected as if there were no leader: for a few round trips, if the successor is up to
+    /// date.
     ///
     /// # Errors
-    /// [`ChangeError::Invalid`] where `to` is no other voter; [`ChangeError::Timeout`] where it
-    /// cannot be reached or did not take over: then this node leads on, or an election follows.
+    /// [`ChangeError::Invalid`] if `to` is not another voter. [`ChangeError::Timeout`] if it is unreachable or did not
+    /// take over; this node then stays leader, or an election follows.
     pub async fn transfer(&self, to: Option<u64>) -> Result<Member, ChangeError> {
         let guard = self.start_change().await?;
         let leader = self.transfer_locked(to, &guard).await?;
@@ -49,7 +48,7 @@ impl Group {
         }
     }
 
-    /// `_guard` ends the pause of proposals when the caller drops it, at the latest.
+    /// Proposals resume at the latest when the caller drops `_guard`.
     pub(super) async fn transfer_locked(
         &self,
         to: Option<u64>,
@@ -63,7 +62,7 @@ impl Group {
     }
 
     async fn transfer_to(&self, to: u64) -> Result<Member, ChangeError> {
-        // openraft sends its word once only, and a node that lacks an entry then does nothing.
+        // openraft sends the request only once, and a successor that lacks an entry ignores it.
         let complete = |current: &RaftMetrics<Types>| {
             let has = matched(current, to).map(|at| at.index);
             (has >= current.last_log_index || !current.state.is_leader()).then_some(())
@@ -96,9 +95,9 @@ impl Group {
         Err(ChangeError::Timeout(reason))
     }
 
-    /// openraft never ends a transfer: the leader serves nothing and stands for no election. If its successor
-    /// is lost and the third voter is a witness, nobody else stands either. So it steps down, by a vote in the
-    /// next term for node 0, which no node is and every candidate outranks.
+    /// Steps down after a failed transfer. openraft never ends a transfer: the leader neither serves nor campaigns. If
+    /// the successor is lost and the third voter is a witness, no other node campaigns either. So this node votes in
+    /// the next term for the nonexistent node 0, which every candidate outranks.
     pub(super) fn step_down_after_failed_transfer(&self) {
         let has_failed =
             self.started_transfer_this_term() && !self.vote_state.is_transferring.get();
@@ -112,8 +111,8 @@ impl Group {
         drop(Glommio::spawn(async move { raft.vote(request).await }));
     }
 
-    /// Who takes over: `to`, or of the voters that can be reached and would, the one that has the most of
-    /// the log. A new leader is given the time to hear of its followers.
+    /// Picks the successor: `to`, or the most up-to-date voter that is reachable and willing. Retries for a while, so
+    /// that a new leader can get responses from its followers.
     async fn successor(&self, to: Option<u64>) -> Result<u64, ChangeError> {
         let me = *self.raft.node_id();
         let members = self.current_membership();
@@ -153,7 +152,7 @@ impl Group {
         }
     }
 
-    /// Those of `voters` that can be reached, who has the most of the log first.
+    /// The reachable `voters`, most up-to-date first.
     fn most_caught_up(&self, voters: &[u64]) -> Vec<u64> {
         let metrics = self.raft.metrics();
         let current: &RaftMetrics<Types> = &metrics.borrow_watched();
@@ -166,7 +165,7 @@ impl Group {
         reachable
     }
 
-    /// Whether this node takes over, where its leader leaves the lead to it.
+    /// Whether this node would accept a leadership transfer.
     pub(in crate::raft) fn would_lead(&self) -> bool {
         let declines = self.vote_state.is_shutting_down.get()
             || self.vote_state.declines_leadership.get()
@@ -174,20 +173,19 @@ impl Group {
         self.is_voting() && !declines && self.failure().is_none()
     }
 
-    /// Has this node take the lead from nobody, or again from anybody. It still stands for election where no
-    /// leader is heard.
+    /// Sets whether this node declines leadership transfers. It still campaigns if there is no leader.
     pub fn decline_leadership(&self, declines: bool) {
         self.vote_state.declines_leadership.set(declines);
     }
 
-    /// Readies this node for its end: it takes the lead from nobody any more, and where it leads, leaves it to
-    /// another voter. It goes on following and voting until it is [stopped](Group::stop). Resolves after
-    /// [`SHUTDOWN_TRANSFER_TIMEOUT_MS`] at the latest, whoever leads then.
+    /// Prepares for shutdown: this node declines leadership from now on, and transfers it if it leads. It keeps
+    /// replicating and voting until it is [stopped](Group::stop). Resolves within [`SHUTDOWN_TRANSFER_TIMEOUT_MS`], even if the
+    /// transfer fails.
     pub async fn prepare_shutdown(&self) {
         self.vote_state.is_shutting_down.set(true);
         self.update_candidacy();
         let deadline = Instant::now() + Duration::from_millis(SHUTDOWN_TRANSFER_TIMEOUT_MS);
-        // Alone, or cut off, there is nobody to leave it to.
+        // A sole voter or a partitioned leader has no successor.
         while self.is_leader() && !self.is_sole_voter() && self.has_quorum() {
             match Glommio::with_deadline(deadline, self.transfer(None)).await {
                 Ok(Ok(leader)) => {

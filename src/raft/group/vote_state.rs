@@ -17,49 +17,47 @@ use super::split::SplitState;
 
 /// Shared by a group's handle, its background task and its RPC handlers.
 pub(super) struct VoteState {
-    /// For how long a follower grants nobody else a vote, by its own clock, and a member that is not
-    /// heard still counts as one that is there.
+    /// How long a follower refuses to vote for another node, by its own clock. Also how long a silent member counts as
+    /// reachable.
     pub lease: Duration,
-    /// For how much of that a leader may count on it, by its clock: where that runs slow and the
-    /// follower's fast, it has lost both drifts.
+    /// The part of `lease` that a leader may rely on, allowing for its clock running slow and the follower's fast.
     safe_lease: Duration,
-    /// How long a leader that hands over waits for its successor to have everything.
+    /// How long a transfer waits for the successor to catch up.
     pub transfer_timeout: Duration,
     /// The term in which this member started.
     pub term_at_start: u64,
-    /// It never leads.
+    /// A witness never leads.
     pub is_witness: bool,
     /// See [`Group::may_vote`](super::Group::may_vote).
     pub may_vote: Cell<bool>,
-    /// The end of the log that a candidate has to have for this node's vote, beside what openraft
-    /// asks for. Only where `may_vote` is not set.
+    /// While `may_vote` is false, the log id that a candidate must have reached to get this node's vote, in addition to
+    /// openraft's checks.
     pub vote_floor: Cell<Option<LogId>>,
-    /// No vote is given and none is asked for before: a leader from before this node's restart may
-    /// count on what this node has promised and forgotten.
+    /// This node neither votes nor campaigns before this time, because a leader may still rely on a lease that it
+    /// granted before its restart.
     pub abstain_until: Cell<Option<Instant>>,
-    /// When a leader was last obeyed.
+    /// When this node last accepted a request from a leader.
     pub last_leader_contact: Cell<Option<Instant>>,
-    /// The newest leader that was heard while the core was blocked, and when; see `stall.rs`.
+    /// The newest leader that made contact while the core was blocked, and when; see `stall.rs`.
     pub leader_hint: Cell<Option<(Vote, Instant)>>,
-    /// What is kept of the log.
     pub retention: Retention,
     pub splitting: SplitState,
-    /// A leader has contradicted an applied entry, and that was logged.
+    /// A leader has contradicted an applied entry, and the error has been reported.
     pub has_diverged: Cell<bool>,
-    /// Set while this node changes the membership or hands over.
+    /// Set during a membership change or leadership transfer.
     changing: Cell<bool>,
-    /// Set while leadership is handed over: nothing is proposed.
+    /// Set during a leadership transfer, which pauses proposals.
     pub is_transferring: Cell<bool>,
-    /// This node is about to stop: it takes the lead from nobody.
+    /// This node is about to stop, and declines leadership.
     pub is_shutting_down: Cell<bool>,
-    /// Another node had better lead, see [`Group::decline_leadership`](super::Group::decline_leadership).
+    /// See [`Group::decline_leadership`](super::Group::decline_leadership).
     pub declines_leadership: Cell<bool>,
-    /// What the others answered to this member as their leader.
+    /// The followers' acks of this member's requests as leader.
     pub acks: AckTracker,
-    /// Which of them keep up with it.
+    /// The voters that keep up with this leader.
     pub in_sync: InSyncVoters,
-    /// The last term in which this member, as its leader, asked another one to take over. That one
-    /// may be elected whenever it hears of it, whatever quorum has promised to wait.
+    /// The last term in which this member started a leadership transfer. The successor may be elected whenever the
+    /// request reaches it, regardless of the lease.
     pub transfer_term: Cell<u64>,
 }
 
@@ -90,12 +88,12 @@ impl VoteState {
         })
     }
 
-    /// Whether this node may answer who asks for its vote, and ask for one itself.
+    /// Whether this node may vote and campaign.
     pub fn is_voting(&self) -> bool {
         self.may_vote.get() && !self.is_abstaining()
     }
 
-    /// Whether a candidate whose log ends at `last` may be answered.
+    /// Whether this node may respond to a candidate whose log ends at `last`.
     pub fn votes_for(&self, last: Option<LogId>) -> bool {
         let floor = self.vote_floor.get();
         let reaches_floor = floor.is_some_and(|floor| last >= Some(floor));
@@ -107,17 +105,17 @@ impl VoteState {
         abstain.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Whether who was heard at `last_contact` seems to be there. No promise goes by it.
+    /// Whether `last_contact` is within the lease. A liveness hint that safety does not depend on.
     pub fn is_recent(&self, last_contact: Option<Instant>) -> bool {
         last_contact.is_some_and(|at| at.elapsed() < self.lease)
     }
 
-    /// Whether who obeyed what was sent at `sent` grants nobody else a vote yet.
+    /// Whether a follower that acknowledged a request sent at `sent` still refuses to vote for another node.
     pub fn is_promised(&self, sent: Option<Instant>) -> bool {
         sent.is_some_and(|at| at.elapsed() < self.safe_lease)
     }
 
-    /// Takes the one place of who changes the membership, if it is free.
+    /// Takes the membership change lock, if it is free.
     pub fn try_lock_change(self: &Rc<Self>) -> Option<ChangeGuard> {
         if self.changing.replace(true) {
             return None;
@@ -154,7 +152,7 @@ mod tests {
         let drift = vote_state.lease * CLOCK_DRIFT_PERMILLE / 1000;
         let ago = |time: Duration| Instant::now().checked_sub(time);
         assert!(vote_state.is_promised(ago(vote_state.lease / 2)));
-        // Both clocks are as wrong as they may be.
+        // Both clocks are at their maximum drift.
         let nearly = ago(vote_state.lease - 2 * drift);
         assert!(vote_state.is_recent(nearly) && !vote_state.is_promised(nearly));
         assert!(!vote_state.is_promised(None));

@@ -1,4 +1,4 @@
-//! What follows, on each member, from a change of leader or of membership.
+//! A background task that reacts to changes of leader and membership.
 
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -9,7 +9,7 @@ use crate::raft::runtime::Glommio;
 use super::Group;
 
 impl Group {
-    /// Watches the core until it is gone.
+    /// Spawns the task, which runs until openraft's core stops.
     pub(super) fn watch(&self, addresses: Addresses) {
         let group = self.clone();
         drop(Glommio::spawn(async move {
@@ -27,7 +27,7 @@ impl Group {
                     break;
                 }
             }
-            // A core that goes without having said why has panicked.
+            // A core that exits without reporting a reason has panicked.
             if group.raft.metrics().borrow_watched().running_state.is_ok() {
                 group.proposals.poison(&"the raft core panicked");
             }
@@ -51,7 +51,7 @@ impl Group {
         self.step_down_after_failed_transfer();
     }
 
-    /// Completes a change of membership whose leader did not come to its second step.
+    /// Completes a membership change that its leader left in a joint configuration.
     fn complete_abandoned(&self) {
         let Some(guard) = self.vote_state.try_lock_change() else {
             return;
@@ -65,7 +65,7 @@ impl Group {
         }));
     }
 
-    /// Whether a change of votes is half made, and its first half is committed.
+    /// Whether the membership is a committed joint configuration.
     fn is_joint(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
@@ -73,8 +73,8 @@ impl Group {
             && server.membership_config.log_id() == server.committed_membership_config.log_id()
     }
 
-    /// Whether there is anything to do by the clock: heartbeats to send or an election to stand
-    /// for. A node that is alone, or has no vote, wakes up for requests only.
+    /// Whether this node needs timer ticks, to send heartbeats or to campaign. A single node or a learner wakes only
+    /// for requests.
     fn needs_ticks(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();

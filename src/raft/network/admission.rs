@@ -1,12 +1,11 @@
-//! Whom a node takes for one of its cluster.
+//! Decides which connections on the peer port are accepted as cluster nodes.
 //!
-//! Who reaches the peer port and is taken may become a voter and read everything. What tells nodes from
-//! strangers is the secret, or their certificates. Without either a node takes only who is on its own
-//! machine, unless it was told to take anybody.
+//! An accepted peer may become a voter and read all data. Peers authenticate with the cluster's secret or with
+//! certificates. With neither, a node accepts only connections from its own machine, unless it is configured to accept
+//! all.
 //!
-//! Connections that have not shown that yet are strangers, and few of them are kept at a time. Who comes from an
-//! address where a member was has places of his own: however many strangers come, a member that starts again
-//! gets in.
+//! The number of unauthenticated connections is limited. Addresses at which members were seen have a separate quota, so
+//! a restarted member can connect despite a flood from other addresses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,21 +16,21 @@ use crate::limits::PEER_ADDRESSES_MAX;
 use crate::rt::descriptor_budget;
 use crate::rt::net::Stream;
 
-/// What a user is told to do where nodes of several machines do not come together.
+/// The hint for users when nodes on different machines cannot authenticate.
 pub(super) const SECRET_HINT: &str = "set the same cluster-secret on every node";
 
-/// What changes while the node runs. Certificates do not.
+/// The peer authentication settings that can change at run time. Certificates cannot.
 #[derive(Clone, Default)]
 pub struct Admission {
-    /// What all nodes of the cluster know and nobody else does. May be empty.
+    /// The secret shared by all nodes of the cluster. May be empty.
     pub secret: Rc<[u8]>,
-    /// Another one that does as well, while the secret is being changed. Empty, or the same: there is none.
+    /// A second accepted secret, for rotation. Ignored if empty or equal to `secret`.
     pub old_secret: Rc<[u8]>,
-    /// Whether to take anybody, from anywhere, where there is neither a secret nor certificates.
+    /// Whether to accept any peer when there is neither a secret nor certificates.
     pub is_open: bool,
 }
 
-/// The admission as it is now.
+/// The current peer authentication policy.
 pub(super) struct PeerAuth {
     admission: RefCell<Admission>,
     has_certificates: bool,
@@ -45,12 +44,12 @@ impl PeerAuth {
         }
     }
 
-    /// Connections that were let in before stay.
+    /// Replaces the settings. Established connections stay open.
     pub(super) fn update(&self, admission: Admission) {
         *self.admission.borrow_mut() = admission;
     }
 
-    /// The secrets that this node shows, the first one first. Without any, an empty one.
+    /// The secrets to try when connecting, the current one first. A single empty one if none is set.
     pub(super) fn secrets(&self) -> Vec<Rc<[u8]>> {
         let admission = self.admission.borrow();
         let (secret, old) = (&admission.secret, &admission.old_secret);
@@ -59,13 +58,13 @@ impl PeerAuth {
         std::iter::once(secret.clone()).chain(old).collect()
     }
 
-    /// Whether nodes of other machines may be taken.
+    /// Whether peers on other machines may be accepted.
     pub(super) fn allows_remote(&self) -> bool {
         let admission = self.admission.borrow();
         self.has_certificates || admission.is_open || !admission.secret.is_empty()
     }
 
-    /// The secrets of which the other side of `stream` has to know one; none where that is not enough.
+    /// The secrets that the peer on `stream` may authenticate with; empty if it must be rejected.
     pub(super) fn secrets_for(&self, stream: &Stream) -> Vec<Rc<[u8]>> {
         match self.allows_remote() || stream.is_local() {
             true => self.secrets(),
@@ -74,23 +73,23 @@ impl PeerAuth {
     }
 }
 
-/// Who waits to be let in.
+/// Limits the number of connections that have not authenticated yet.
 #[derive(Default)]
 pub(super) struct HandshakeLimiter {
-    /// From anywhere, and from where members were.
+    /// Pending handshakes from unknown addresses, and from members' addresses.
     counts: [Cell<usize>; 2],
-    /// Where members were seen.
+    /// The addresses at which members were seen.
     addresses: RefCell<BTreeSet<IpAddr>>,
 }
 
-/// A place of one that waits, until it is dropped.
+/// Counts as one pending handshake until it is dropped.
 pub(super) struct HandshakePermit {
     limiter: Rc<HandshakeLimiter>,
     is_member_address: bool,
 }
 
 impl HandshakeLimiter {
-    /// A member is at the other side of `stream`.
+    /// Records the peer of `stream` as a member's address.
     pub(super) fn record_member(&self, stream: &Stream) {
         let mut addresses = self.addresses.borrow_mut();
         if let Some(peer) = stream.peer()
@@ -100,7 +99,7 @@ impl HandshakeLimiter {
         }
     }
 
-    /// Gives the other side of `stream` a place, if there is one.
+    /// Takes a permit for the peer of `stream`, unless its quota is exhausted.
     pub(super) fn try_acquire(self: &Rc<Self>, stream: &Stream) -> Option<HandshakePermit> {
         let address = stream.peer().map(|peer| peer.ip());
         let addresses = self.addresses.borrow();

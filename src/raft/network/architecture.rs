@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// In a debug build, the architecture that it announces: so that a test needs no second machine.
+/// Overrides the announced architecture in debug builds, so that tests need no second machine.
 const OVERRIDE_VAR: &str = "QUORATE_ARCHITECTURE";
 
 /// Up to the first eight bytes of an architecture's name in Rust, such as `x86_64`.
@@ -12,10 +12,10 @@ const OVERRIDE_VAR: &str = "QUORATE_ARCHITECTURE";
 pub struct Architecture(pub(super) u64);
 
 impl Architecture {
-    /// Compatible with every other: that of a witness, which runs no scripts, and of earlier releases.
+    /// Compatible with every architecture. Sent by witnesses, which run no scripts, and by earlier releases.
     pub const ANY: Architecture = Architecture(0);
 
-    /// That of this build.
+    /// The architecture of this build.
     pub fn local() -> Architecture {
         let overridden = std::env::var(OVERRIDE_VAR).ok();
         let overridden = overridden.filter(|_| cfg!(debug_assertions));

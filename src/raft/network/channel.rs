@@ -1,8 +1,8 @@
-//! The bytes of a connection: under TLS, under keys that come of the secret, or in the clear.
+//! A peer connection's byte stream: TLS, Noise with the cluster's secret, or plaintext.
 //!
-//! rustls does no I/O: what it wants sent and what it needs to read passes through here. Reading may
-//! make something to send (the end of TLS' own handshake, a new key), so sends take turns. A reader
-//! never waits for one: two nodes that both wait to send, and do not read meanwhile, wait for ever.
+//! rustls does no I/O, so its input and output pass through here. Reading may produce output (the end of the TLS
+//! handshake, a key update), so a lock serializes sends. A reader never waits for that lock: two nodes that both wait
+//! to send without reading would deadlock.
 
 use std::cell::{OnceCell, RefCell};
 use std::io::{self, Read, Write};
@@ -22,19 +22,18 @@ use super::noise::{Cipher, NoiseStream};
 use crate::rt::net::Stream;
 use crate::tls::{certificates, private_key, root_store};
 
-/// Bytes that are encrypted in one go: the executor's other tasks wait meanwhile.
+/// Bytes encrypted at a time. Limits how long the executor's other tasks wait.
 const ENCRYPT_BYTES: usize = 256 * 1024;
 
-/// The files, in PEM, by which nodes know each other under TLS. Both sides of a connection show
-/// their certificate; that of the node connected to has to name its host.
+/// The PEM files for mutual TLS between nodes. The listening node's certificate must name its host.
 #[derive(Clone)]
 pub struct PeerCertificates {
-    /// This node's certificate, and what leads from it to the authority.
+    /// This node's certificate chain.
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Where the key is encrypted.
+    /// Needed if the key is encrypted.
     pub key_password: Option<String>,
-    /// The authorities of which one has to stand behind a peer's certificate.
+    /// The CAs that are trusted to sign a peer's certificate.
     pub authorities: PathBuf,
 }
 
@@ -42,13 +41,13 @@ impl PeerCertificates {
     /// Reads the files as a starting node does.
     ///
     /// # Errors
-    /// The text names the file, or what is wrong with them together.
+    /// The message names the invalid file, or the mismatch between files.
     pub fn check(&self) -> Result<(), String> {
         Tls::read(self).map(drop)
     }
 }
 
-/// How this node's connections are secured.
+/// The client and server TLS configurations for peer connections.
 #[derive(Clone)]
 pub(super) struct Tls {
     connecting: Arc<ClientConfig>,
@@ -59,7 +58,7 @@ impl Tls {
     /// Reads the files.
     ///
     /// # Errors
-    /// The text names the file, or what is wrong with them together.
+    /// The message names the invalid file, or the mismatch between files.
     pub(super) fn read(files: &PeerCertificates) -> Result<Tls, String> {
         let authorities = Arc::new(root_store(Some(&files.authorities), None)?);
         let chain = certificates(&files.certificate)?;
@@ -99,11 +98,11 @@ fn at(path: &Path, error: &dyn std::fmt::Display) -> String {
 pub(super) struct Channel {
     stream: Stream,
     tls: Option<Rc<TlsSession>>,
-    /// From the middle of the handshake on, where a secret encrypts.
+    /// Set during the handshake, if the secret encrypts the connection.
     noise: Rc<OnceCell<NoiseSession>>,
 }
 
-/// A connection's keys that came of the secret, and buffers that serve again.
+/// A connection's Noise keys and reusable buffers.
 struct NoiseSession {
     cipher: RefCell<Cipher>,
     received: RefCell<Vec<u8>>,
@@ -120,7 +119,7 @@ impl Channel {
     /// A connection that this node made to `host`.
     ///
     /// # Errors
-    /// Where `host` is no name that a certificate could have.
+    /// If `host` is not a valid TLS server name.
     pub(super) fn connecting(stream: Stream, tls: Option<&Tls>, host: &str) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
@@ -133,10 +132,10 @@ impl Channel {
         Ok(Self::new(stream, connection))
     }
 
-    /// A connection that a peer, or somebody else, made to this node.
+    /// An incoming connection, not yet authenticated.
     ///
     /// # Errors
-    /// None of the other side's making.
+    /// Only if the local TLS configuration is unusable.
     pub(super) fn accepted(stream: Stream, tls: Option<&Tls>) -> io::Result<Channel> {
         let connection = match tls {
             None => None,
@@ -150,7 +149,7 @@ impl Channel {
 
     fn new(stream: Stream, connection: Option<Connection>) -> Channel {
         let tls = connection.map(|mut connection| {
-            // What waits to be sent is bounded before it comes here.
+            // The outbox already bounds the unsent data.
             connection.set_buffer_limit(None);
             Rc::new(TlsSession {
                 connection: RefCell::new(connection),
@@ -165,14 +164,14 @@ impl Channel {
         }
     }
 
-    /// Whether certificates encrypt it.
+    /// Whether the connection uses TLS.
     pub(super) fn has_certificates(&self) -> bool {
         self.tls.is_some()
     }
 
     /// All that follows, in both directions, is encrypted with these keys.
     pub(super) fn encrypt(&self, cipher: Cipher) {
-        // Once: a connection has one handshake.
+        // Cannot fail: a connection has only one handshake.
         let _ = self.noise.set(NoiseSession {
             cipher: RefCell::new(cipher),
             received: RefCell::default(),
@@ -198,7 +197,7 @@ impl Channel {
                     }
                 }
                 Err(error) => {
-                    // The other side is to hear why, where nothing else is being sent.
+                    // Send the TLS alert, unless another send is in progress.
                     if let Some(guard) = tls.sending.try_lock() {
                         let _ = self.flush(tls, guard).await;
                     }
@@ -224,7 +223,7 @@ impl Channel {
         }
     }
 
-    /// As [`Stream::send`]; before TLS' own handshake is done, what is sent waits for its end.
+    /// As [`Stream::send`]. Data is buffered until the TLS handshake completes.
     pub(super) async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         if let Some(session) = self.noise.get() {
             return (session.send(&self.stream, &bytes).await, bytes);
@@ -245,7 +244,7 @@ impl Channel {
         (Ok(()), bytes)
     }
 
-    /// Has sent what TLS wants to be sent; whoever is sending does it.
+    /// Flushes pending TLS output in a new task, unless a send in progress will do so.
     fn spawn_flush(&self, tls: &Rc<TlsSession>) {
         if !tls.connection.borrow().wants_write() || tls.sending.try_lock().is_none() {
             return;
@@ -253,13 +252,13 @@ impl Channel {
         let (channel, tls) = (self.clone(), tls.clone());
         crate::rt::spawn(async move {
             if let Some(guard) = tls.sending.try_lock() {
-                // A connection that broke is noticed by who uses it.
+                // The next send or receive reports a broken connection.
                 let _ = channel.flush(&tls, guard).await;
             }
         });
     }
 
-    /// Sends what TLS wants to be sent, also what comes to it meanwhile.
+    /// Sends pending TLS output, including any that is added meanwhile.
     async fn flush(&self, tls: &TlsSession, _guard: MutexGuard<'_, ()>) -> io::Result<()> {
         loop {
             let mut bytes = Vec::new();
@@ -280,10 +279,10 @@ impl Channel {
         &self.stream
     }
 
-    /// Gives the connection to another thread, which reads and writes without waiting.
+    /// Converts the connection into a non-blocking stream for another thread.
     ///
     /// # Errors
-    /// Where others hold it, too, or it broke.
+    /// If the connection has other clones, or is broken.
     pub(super) fn detach(self) -> io::Result<Box<dyn Duplex>> {
         let in_use = || io::Error::other("the connection is in use");
         let noise = Rc::into_inner(self.noise).ok_or_else(in_use)?;
@@ -300,7 +299,7 @@ impl Channel {
     }
 }
 
-/// Bytes both ways, on any thread.
+/// A bidirectional byte stream that can move between threads.
 pub(super) trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}
@@ -338,11 +337,11 @@ impl NoiseSession {
 }
 
 impl TlsSession {
-    /// Looks at what was received. Answers how many bytes of content are in `buffer`, 0 at the end;
-    /// `None` where there is nothing yet.
+    /// Decrypts received data into `buffer`. Returns the plaintext length, 0 at EOF, or `None` if no plaintext is
+    /// available yet.
     fn decrypt(&self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut connection = self.connection.borrow_mut();
-        // What was opened before has to go first: TLS holds only so much.
+        // Drain the decrypted data first, because the buffer of rustls is limited.
         if let Some(count) = read_plaintext(&mut connection, buffer)? {
             return Ok(Some(count));
         }
@@ -376,7 +375,7 @@ fn read_plaintext(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<
     }
 }
 
-/// Bytes that were received and not yet looked at: the first `count`.
+/// Received ciphertext. `bytes[consumed..count]` has not been passed to rustls yet.
 #[derive(Default)]
 struct TlsInput {
     bytes: Vec<u8>,

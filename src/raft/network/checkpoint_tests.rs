@@ -7,7 +7,7 @@ use super::*;
 use crate::raft::Member;
 use crate::raft::types::Node;
 
-/// A checkpoint at entry `index` of term 5 whose chunks are these, as long as they last.
+/// A checkpoint at entry `index` of term 5, with the given chunks.
 fn checkpoint(index: u64, chunks: Vec<std::io::Result<Bytes>>) -> Checkpoint {
     let nodes = [1, 2].map(|id| (id, Node::from(&Member::new(id, "127.0.0.1:1"))));
     let membership = Membership::new(vec![[1].into()], std::collections::BTreeMap::from(nodes));
@@ -48,7 +48,7 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
         let received = || two.transport.counters().checkpoint_bytes_received;
         until(|| received() == 3000).await;
 
-        // Other chunks under the same name: the beginning is forgotten, the next attempt is whole.
+        // Same metadata but different chunks: the partial transfer is discarded, and the next attempt starts over.
         let error = install(checkpoint(9, chunks(5, 999))).await.unwrap_err();
         assert!(error.to_string().contains("discarded a partial"), "{error}");
         let response = install(checkpoint(9, chunks(5, 999))).await.unwrap();
@@ -57,12 +57,12 @@ fn checkpoint_transfer_resumes_only_with_identical_chunks() {
         assert_eq!(two.applier.state(), installed);
         assert_eq!(received(), 3000 + 5 * 999);
 
-        // One that is there already is not sent again, and an empty one is one.
+        // An installed checkpoint is not sent again, and an empty one is valid.
         install(checkpoint(9, chunks(5, 999))).await.unwrap();
         assert_eq!(received(), 3000 + 5 * 999);
         install(checkpoint(12, Vec::new())).await.unwrap();
         assert!(two.applier.state().is_empty());
-        // A leader of the past is told so before it sends anything.
+        // A deposed leader gets the newer vote before it sends any chunk.
         let old = Vote::new_committed(4, 1);
         let mut stale = checkpoint(20, chunks(1, 1));
         stale.meta.last_log_id = Some(LogId::new(
@@ -97,7 +97,7 @@ fn full_disk_discards_the_partial_checkpoint() {
         two.transport.0.receiver.fill_disk();
         let error = install(chunks(5, 1000)).await.unwrap_err().to_string();
         assert!(error.contains("cannot store a chunk"), "{error}");
-        // The next attempt finds nothing of it, and room.
+        // The next attempt starts over, with free space.
         install(chunks(5, 1000)).await.unwrap();
         assert_eq!(received(), 3000 + 5 * 1000);
         assert_eq!(two.group.failure(), None);

@@ -1,4 +1,4 @@
-//! The two halves of a connection: frames that come, and bytes that go.
+//! The two halves of a connection: the frame reader and the outbox.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,13 +14,13 @@ use super::frame::{Deframer, Frame, FrameError, put_frame};
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeError};
 use super::lane::Lane;
 
-/// Bytes asked of the kernel at once before the connection's lane is known.
+/// The receive buffer size until the connection's lane is known.
 const HANDSHAKE_RECEIVE_BYTES: usize = 1024;
 
-/// Memory of a send buffer that is kept for the next ones.
+/// The maximum send buffer capacity kept for reuse.
 const RETAINED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Why nothing more comes.
+/// Why a connection yields no more frames.
 #[derive(Debug)]
 pub(super) enum ReadError {
     Io(io::Error),
@@ -45,11 +45,11 @@ impl fmt::Display for ReadError {
     }
 }
 
-/// The frames that come on a connection, in order.
+/// Reads a connection's frames in order.
 pub(super) struct Reader {
     channel: Channel,
     buffer: Vec<u8>,
-    /// Bytes asked of the kernel at once, at most. It begins with few: most connections wait for their time.
+    /// The limit for the receive buffer. The buffer starts small, because most connections are idle.
     receive_bytes_max: usize,
     deframer: Deframer,
     ready: VecDeque<Frame>,
@@ -57,7 +57,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Of a new connection: what comes first is a handshake.
+    /// A reader for a new connection, limited to handshake frames.
     pub(super) fn new(channel: Channel, counters: Rc<Counters>) -> Self {
         Reader {
             channel,
@@ -69,22 +69,21 @@ impl Reader {
         }
     }
 
-    /// Both sides know each other: what comes from here on belongs to `lane`, and `receive_bytes`
-    /// are asked of the kernel at once, at most.
+    /// After the handshake, raises the frame limit to that of `lane`, and the receive buffer's to `receive_bytes`.
     pub(super) fn admit(&mut self, lane: Lane, receive_bytes: usize) {
         self.deframer.set_limit(lane.frame_bytes_max());
         self.receive_bytes_max = receive_bytes;
     }
 
-    /// Whether all that came until now was taken.
+    /// Whether all received bytes have been consumed.
     pub(super) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.deframer.is_empty()
     }
 
-    /// The next frame. Where the future is dropped the connection is of no further use.
+    /// The next frame. Not cancel-safe: dropping the future makes the connection unusable.
     ///
     /// # Errors
-    /// Nothing comes after one.
+    /// Any error ends the connection.
     pub(super) async fn next(&mut self) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
@@ -112,22 +111,21 @@ impl Reader {
     }
 }
 
-/// The bytes that wait to go on a connection: whatever gathers while a send is under way goes with
-/// the next one.
+/// A connection's send queue. Frames queued during a send are batched into the next one.
 #[derive(Default)]
 pub(super) struct Outbox {
     bytes: RefCell<Vec<u8>>,
-    /// Bytes that were handed to sends since the last [`Outbox::clear`].
+    /// Bytes passed to sends since the last [`Outbox::clear`].
     submitted: Cell<u64>,
     closed: Cell<bool>,
     writer: RefCell<Option<Waker>>,
-    /// Waits for room ([`Outbox::poll_capacity`]).
+    /// The task waiting in [`Outbox::poll_capacity`].
     producer: RefCell<Option<Waker>>,
 }
 
 impl Outbox {
-    /// Queues a frame of at most `payload_bytes_max`. Answers where it begins in all that was ever
-    /// queued; `None` where it is too large.
+    /// Queues a frame. Returns its offset in the connection's byte stream, or `None` if the payload exceeds
+    /// `payload_bytes_max`.
     pub(super) fn push(
         &self,
         kind: u8,
@@ -149,17 +147,17 @@ impl Outbox {
         Some(self.submitted.get() + start as u64)
     }
 
-    /// Bytes that wait.
+    /// The number of queued bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.borrow().len()
     }
 
-    /// Bytes that there is memory for.
+    /// The allocated size of the buffer.
     pub(super) fn capacity(&self) -> usize {
         self.bytes.borrow().capacity()
     }
 
-    /// Ready while no more than `bytes_max` wait.
+    /// Ready when at most `bytes_max` bytes are queued.
     pub(super) fn poll_capacity(&self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
         if self.len() <= bytes_max {
             return Poll::Ready(());
@@ -168,18 +166,18 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Whether what begins at `start` may have left this node.
+    /// Whether the frame at offset `start` may have been sent.
     pub(super) fn may_have_sent(&self, start: u64) -> bool {
         start < self.submitted.get()
     }
 
-    /// Forgets what waits: the connection it was meant for is gone. A next one begins anew.
+    /// Discards the queued bytes and resets the offset, after the connection was lost.
     pub(super) fn clear(&self) {
         *self.bytes.borrow_mut() = Vec::new();
         self.submitted.set(0);
     }
 
-    /// Ends the writer; what waits is not sent.
+    /// Stops the writer. Queued bytes are not sent.
     pub(super) fn close(&self) {
         self.closed.set(true);
         self.wake();
@@ -191,7 +189,7 @@ impl Outbox {
         }
     }
 
-    /// Everything that waits, once there is something; `spare` takes its place. `None` once closed.
+    /// Waits for queued bytes and swaps them with `spare`. `None` once closed.
     async fn take(&self, spare: Vec<u8>) -> Option<Vec<u8>> {
         poll_fn(|context| {
             if self.closed.get() {
@@ -219,7 +217,7 @@ impl Outbox {
     /// Sends what is queued until the connection breaks or this is closed.
     ///
     /// # Errors
-    /// As of the send that failed.
+    /// The error of the failed send.
     pub(super) async fn write_to(&self, channel: &Channel, counters: &Counters) -> io::Result<()> {
         let mut spare = Vec::new();
         while let Some(bytes) = self.take(spare).await {

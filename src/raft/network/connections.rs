@@ -1,19 +1,19 @@
-//! Which connections there are to other nodes: what `CLUSTER LINKS` shows.
+//! Lists the connections to other nodes, for `CLUSTER LINKS`.
 
 use std::time::Instant;
 
 use super::connection::Outbox;
 use super::transport::Transport;
 
-/// A connection to or from another node that has shown who it is.
+/// An authenticated connection to or from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerConnection {
     pub node_id: u64,
-    /// Whether this node made it: then it asks, and the other one answers.
+    /// Whether the connection is outbound: this node opened it and sends the requests.
     pub is_own: bool,
-    /// How long it has been there, in ms.
+    /// The connection's age in milliseconds.
     pub age_ms: u64,
-    /// Bytes that wait to be sent, and the memory there is for them.
+    /// Bytes waiting to be sent. `room_bytes` is the capacity of their buffer.
     pub queued_bytes: usize,
     pub room_bytes: usize,
 }
@@ -31,7 +31,7 @@ impl PeerConnection {
 }
 
 impl Transport {
-    /// All there are, in the order of the nodes' ids, its own first.
+    /// All peer connections, ordered by node id, outbound first.
     pub fn connections(&self) -> Vec<PeerConnection> {
         let links = self.0.links.borrow();
         let accepted = self.0.accepted.borrow();

@@ -1,24 +1,24 @@
-//! What a transport has seen.
+//! Transport statistics.
 
 use std::cell::Cell;
 
 /// Counts since the transport began to listen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TransportCounters {
-    /// Connections dropped before they had shown that they know the cluster's secret: garbage,
-    /// another secret, silence, or one too many at a time.
+    /// Connections dropped before authentication: for a protocol error, a wrong secret, a timeout, or too many pending
+    /// handshakes.
     pub unauthenticated_dropped: u64,
-    /// Of these, the ones that spoke our protocol with another secret.
+    /// The subset of those that had a wrong secret.
     pub wrong_secrets: u64,
-    /// Connections of peers dropped for bytes that made no sense.
+    /// Authenticated connections dropped for a protocol error.
     pub protocol_errors: u64,
-    /// Connections to peers made anew after one broke.
+    /// Connections to peers that were re-established.
     pub reconnects: u64,
     pub bytes_sent: u64,
     pub bytes_received: u64,
-    /// Checkpoints sent to their end, and installed where they went.
+    /// Checkpoints that were fully sent and installed.
     pub checkpoints_sent: u64,
-    /// Of the checkpoints' chunks sent, and of those kept here.
+    /// Bytes of checkpoint chunks sent, and received and stored.
     pub checkpoint_bytes_sent: u64,
     pub checkpoint_bytes_received: u64,
     /// Chunks that did not have to be sent again after a connection broke.

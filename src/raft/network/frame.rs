@@ -1,12 +1,12 @@
-//! Frames: how requests and answers are told apart on a connection.
+//! The framing of requests and responses on a peer connection.
 //!
 //! ```text
 //! length u32 | crc32 u32 | version u8 | kind u8 | request id u64 | payload
 //! ```
 //!
-//! Integers are little-endian. The length counts everything behind the checksum, which covers the
-//! same bytes. Nothing of a frame is believed but its length before the checksum was right, and
-//! memory is taken as bytes arrive, not as a length claims.
+//! Integers are little-endian. The length counts everything after the checksum, which covers the same bytes. Only the
+//! length is used before the checksum is verified, and it reserves a limited amount of memory; the rest is allocated as
+//! bytes arrive.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::limits::{ENTRY_BYTES_SOFT, REPLICATE_BYTES_MAX};
 
-/// Of the whole protocol: handshake, frames and requests.
+/// The version of the entire peer protocol: handshake, frames and requests.
 pub(super) const VERSION: u8 = 3;
 
 const LENGTH_AT: usize = 0;
@@ -24,11 +24,11 @@ const KIND_AT: usize = 9;
 const ID_AT: usize = 10;
 /// Bytes in front of the payload.
 pub(super) const HEADER_BYTES: usize = 18;
-/// What the length counts of them.
+/// The header bytes that the length field includes.
 const COUNTED_BYTES: usize = HEADER_BYTES - VERSION_AT;
 
-/// Bytes reserved for a frame that comes in pieces, before more of it is there: an append of entries
-/// at their soft limits is not moved while it grows.
+/// The most that is reserved up front for a partly received frame. An append within the soft limits needs no
+/// reallocation.
 const RESERVE_BYTES_MAX: usize = REPLICATE_BYTES_MAX + ENTRY_BYTES_SOFT;
 
 /// One frame.
@@ -39,15 +39,15 @@ pub(super) struct Frame {
     pub payload: Bytes,
 }
 
-/// Why bytes are no frame: the connection is of no further use.
+/// A violation of the peer protocol. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FrameError {
     Length(u32),
     Checksum,
     Version(u8),
-    /// A frame that has no place here.
+    /// A frame of a kind that is not expected here.
     Kind(u8),
-    /// A request whose fields make no sense.
+    /// A frame of this kind with a malformed payload.
     Payload(u8),
 }
 
@@ -68,8 +68,8 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// Appends a frame whose payload `write_payload` appends. Answers whether it fits into one; where
-/// it does not, `out` is as before.
+/// Appends a frame whose payload `write_payload` appends. Returns false, leaving `out` unchanged, if the payload is too
+/// large.
 pub(super) fn put_frame(
     out: &mut Vec<u8>,
     kind: u8,
@@ -92,9 +92,9 @@ pub(super) fn put_frame(
     true
 }
 
-/// Finds the frames in bytes as they come.
+/// Splits a byte stream into frames.
 pub(super) struct Deframer {
-    /// The beginning of a frame that came in pieces.
+    /// The start of a partly received frame.
     partial: Vec<u8>,
     payload_bytes_max: usize,
 }
@@ -107,20 +107,20 @@ impl Deframer {
         }
     }
 
-    /// What frames may carry from here on.
+    /// Sets the payload limit for subsequent frames.
     pub(super) fn set_limit(&mut self, payload_bytes_max: usize) {
         self.payload_bytes_max = payload_bytes_max;
     }
 
-    /// Whether no frame has come in part.
+    /// Whether no partial frame is buffered.
     pub(super) fn is_empty(&self) -> bool {
         self.partial.is_empty()
     }
 
-    /// Takes `bytes` in and hands out each frame that is whole.
+    /// Consumes `bytes`, and calls `on_frame` for each complete frame.
     ///
     /// # Errors
-    /// What is no frame. Nothing of this connection means anything after it.
+    /// If the input is malformed. The stream cannot be resynchronized.
     pub(super) fn feed(
         &mut self,
         mut bytes: &[u8],
@@ -132,7 +132,7 @@ impl Deframer {
                 && frame_len <= bytes.len()
             {
                 let (frame, rest) = bytes.split_at(frame_len);
-                // A copy of its own size: what is kept of a small frame holds no large buffer.
+                // Copy the frame, so that keeping a small payload does not pin a large buffer.
                 on_frame(parse(Bytes::copy_from_slice(frame))?);
                 bytes = rest;
                 continue;
@@ -156,7 +156,7 @@ impl Deframer {
         Ok(())
     }
 
-    /// How many bytes the frame that begins with `bytes` has, where they tell.
+    /// The total length of the frame at the start of `bytes`; `None` if its length field is incomplete.
     fn frame_len(&self, bytes: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some(length) = bytes.first_chunk() else {
             return Ok(None);
@@ -172,7 +172,7 @@ impl Deframer {
     }
 }
 
-/// Reads a whole frame, whose length was checked.
+/// Parses a complete frame, whose length was checked.
 fn parse(bytes: Bytes) -> Result<Frame, FrameError> {
     let short = FrameError::Length(bytes.len() as u32);
     let checksum = bytes.get(CHECKSUM_AT..VERSION_AT).ok_or(short)?;
@@ -247,7 +247,7 @@ mod tests {
             changed[at] ^= 1 << rng.random_range(0..8);
             let (mut deframer, mut found) = (Deframer::new(2000), 0);
             let fed = deframer.feed(&changed, |_| found += 1);
-            // A length may claim more than there is: then the rest is waited for, or is garbage.
+            // A corrupted length may exceed the input, in which case the deframer waits for more.
             assert!(fed.is_err() || found < 5, "byte {at}");
         }
     }

@@ -1,33 +1,31 @@
-//! How two nodes find out that both know the cluster's secret, before anything else is read.
+//! The peer handshake: both nodes prove that they know the cluster's secret before anything else is read.
 //!
 //! ```text
 //! connecting                                     listening
-//! hello      8 letters | speaks u16 | lane u8 | from u64 | to u64 (0: whoever) | nonce 32 | greeting 48
-//!                                                challenge  node u64 | speaks u16 | nonce 32 | greeting 48
+//! hello      magic 8 | version u16 | lane u8 | from u64 | to u64 (0: any) | nonce 32 | noise 48
+//!                                                challenge  node u64 | version u16 | nonce 32 | noise 48
 //!                       from here on, all is encrypted
 //! proof      HMAC-SHA256 32
 //!                                                welcome    HMAC-SHA256 32
 //!                                                or refusal text
 //! ```
 //!
-//! The greetings are the two messages of [`noise`]. There are none where certificates encrypt, nor without a
-//! secret.
+//! The `noise` fields are the two handshake messages of [`noise`]. They are absent with TLS, or without a secret.
 //!
-//! Both codes cover everything said before, each with a word of its own in front, so that neither
-//! can be used for the other, for another lane or for another node. The one that connects goes
-//! first: a stranger gets no code out of a listening node.
+//! Both HMACs cover the whole transcript, each with its own label, so neither can be replayed as the other, on another
+//! lane or to another node. The connecting side proves itself first, so an unauthenticated peer gets no HMAC from a
+//! listener.
 //!
-//! While a secret is being changed, a node knows two. It takes either from others, and tries both where it
-//! connects.
+//! During a secret rotation, a node knows two secrets. It accepts either, and tries both when it connects.
 //!
-//! Each says the newest version of a cluster that it speaks. Who does not speak that of the other's
-//! cluster is refused, and told what to do: it would stop at the first entry that it does not know.
+//! Each side sends the highest cluster version that it supports. A node that does not support the other's cluster
+//! version is rejected with an upgrade hint, since it would stop at the first unknown entry.
 //!
 //! The request id of the proof's frame is the sender's [`Architecture`]; the listener refuses another one than its
 //! own. Earlier releases send 0 there and do not read it.
 //!
-//! Without a secret everybody knows it. A node that has none, and no certificates either, therefore
-//! refuses each hello from another machine ([`Admission`](super::admission::Admission)).
+//! An empty secret authenticates nothing. A node with neither a secret nor certificates therefore rejects every hello
+//! from another machine ([`Admission`](super::admission::Admission)).
 
 use std::io;
 use std::rc::Rc;
@@ -52,7 +50,7 @@ const NONCE_BYTES: usize = 32;
 const HELLO_BYTES: usize = MAGIC.len() + 2 + 17 + NONCE_BYTES;
 const CHALLENGE_BYTES: usize = 8 + 2 + NONCE_BYTES;
 
-/// Payload bytes of a handshake's frame, at most: a refusal's text is the longest.
+/// The maximum payload of a handshake frame. A refusal's text is the longest.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 512;
 
 const HELLO: u8 = 240;
@@ -61,7 +59,7 @@ const PROOF: u8 = 242;
 const WELCOME: u8 = 243;
 const REFUSAL: u8 = 244;
 
-/// What a connection is for, and between whom.
+/// The lane and node ids that a hello declares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
     pub lane: Lane,
@@ -72,35 +70,34 @@ pub(super) struct Hello {
 /// What a peer has to be compatible with.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
-    /// The newest that this node speaks.
+    /// The highest cluster version that this node supports.
     pub supported: u16,
-    /// That of its own cluster, as far as it knows.
+    /// The cluster's current version, as far as this node knows.
     pub cluster: u16,
-    /// This node's.
     pub architecture: Architecture,
 }
 
-/// Why there is no connection.
+/// Why a handshake failed.
 #[derive(Debug)]
 pub(super) enum HandshakeError {
-    /// It broke off, or never came about.
+    /// The connection broke, or could not be established.
     Io(io::Error),
-    /// What came is none of our protocol.
+    /// The peer violated the protocol.
     Protocol(FrameError),
     /// The other side does not know the secret.
     WrongSecret,
-    /// It is on another machine, and there is nothing by which to know it.
+    /// The peer is on another machine, and there is neither a secret nor certificates to authenticate it.
     NoCredentials,
-    /// The other side speaks this version at most, and the cluster a later one.
+    /// The peer's highest supported version is below the cluster's.
     TooOld { supported: u16, cluster: u16 },
     /// The two nodes would compute different results in scripts.
     Architecture {
         connecting: Architecture,
         listening: Architecture,
     },
-    /// The other side says why it will not.
+    /// The peer rejected this node, for the given reason.
     Rejected(String),
-    /// Another node lives there.
+    /// The address belongs to a different node.
     WrongNode(u64),
 }
 
@@ -135,7 +132,7 @@ impl std::fmt::Display for HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether another secret may do.
+    /// Whether retrying with another secret may succeed.
     pub(super) fn may_be_wrong_secret(&self) -> bool {
         matches!(
             self,
@@ -144,10 +141,10 @@ impl HandshakeError {
     }
 }
 
-/// Presents this node on a new connection. Answers which node listens there.
+/// Runs the connecting side of the handshake. Returns the listener's node id.
 ///
 /// # Errors
-/// Where it is not let in, or the other side does not know the secret.
+/// If the listener rejects this node, or does not know the secret.
 pub(super) async fn initiate(
     channel: &Channel,
     reader: &mut Reader,
@@ -188,11 +185,10 @@ pub(super) async fn initiate(
     Ok(node)
 }
 
-/// Lets the other side of a new connection in, or not: it has to know one of `secrets`. Without any, not even
-/// an empty one, nobody is let in.
+/// Runs the listening side of the handshake. The peer must know one of `secrets`; an empty list rejects every peer.
 ///
 /// # Errors
-/// Where it is not let in.
+/// If the peer is rejected.
 pub(super) async fn accept(
     channel: &Channel,
     reader: &mut Reader,
@@ -254,10 +250,11 @@ pub(super) async fn accept(
     Ok(link_info)
 }
 
-/// Keys of a connection, and the greeting that the other side needs for them.
+/// A connection's cipher, and the Noise response that the peer needs to derive it.
 type NoiseKeys = Option<(Cipher, Vec<u8>)>;
 
-/// Which of `secrets` the other side may know, and the keys where they encrypt. `None`: none of them.
+/// Narrows `secrets` to those that the peer may know, with the Noise keys if Noise is used. `None` if no secret
+/// matches.
 fn match_secrets<'s>(
     channel: &Channel,
     secrets: &'s [Rc<[u8]>],
@@ -274,7 +271,7 @@ fn match_secrets<'s>(
     })
 }
 
-/// Encrypts all that follows. Nothing of it may be there yet: it would be taken for said in secret.
+/// Switches to encryption. Fails if input is already buffered, since that plaintext would pass as encrypted.
 fn encrypt(channel: &Channel, reader: &Reader, cipher: Cipher) -> Result<(), HandshakeError> {
     if !reader.is_empty() {
         return Err(HandshakeError::Protocol(FrameError::Kind(HELLO)));
@@ -283,7 +280,7 @@ fn encrypt(channel: &Channel, reader: &Reader, cipher: Cipher) -> Result<(), Han
     Ok(())
 }
 
-/// Tells the other side why it is not let in.
+/// Sends the peer the reason for its rejection.
 async fn reject<T>(
     channel: &Channel,
     text: &str,
@@ -294,7 +291,7 @@ async fn reject<T>(
 }
 
 impl Versions {
-    /// Refuses a node that does not speak the cluster's version.
+    /// Rejects a node that does not support the cluster's version.
     fn check(self, supported: u16) -> Result<(), HandshakeError> {
         let cluster = self.cluster;
         match supported < cluster {
@@ -315,7 +312,7 @@ fn encode_hello(link_info: Hello, supported: u16, nonce: &[u8]) -> Vec<u8> {
     hello
 }
 
-/// What a hello says, with the newest version that its sender speaks.
+/// Decodes a hello, and the highest version that its sender supports.
 fn decode_hello(mut fields: &[u8]) -> Option<(Hello, u16)> {
     fields = fields.strip_prefix(MAGIC)?;
     let supported = fields.get_u16_le();
@@ -332,7 +329,7 @@ fn nonce() -> [u8; NONCE_BYTES] {
 struct TranscriptMac(Option<Hmac<Sha256>>);
 
 fn transcript_mac(secret: &[u8], label: &[u8], transcript: &[u8]) -> TranscriptMac {
-    // A key of any length will do: `new_from_slice` fails for none.
+    // HMAC accepts keys of any length, so `new_from_slice` cannot fail.
     let mut mac = Hmac::<Sha256>::new_from_slice(secret).ok();
     if let Some(mac) = &mut mac {
         mac.update(label);
@@ -392,7 +389,7 @@ async fn expect_frame(reader: &mut Reader, kind: u8) -> Result<Frame, HandshakeE
     }
 }
 
-/// The fields of a payload, and the greeting behind them, if there is one.
+/// Splits a payload into its fixed fields and the optional Noise message after them.
 fn split(kind: u8, payload: &[u8], length: usize) -> Result<(&[u8], &[u8]), HandshakeError> {
     match payload.split_at_checked(length) {
         Some((fields, noise_init)) if [0, NOISE_MESSAGE_BYTES].contains(&noise_init.len()) => {

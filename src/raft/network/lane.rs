@@ -1,4 +1,4 @@
-//! Lanes: what travels on which connection, so that nothing urgent waits behind something large.
+//! Lanes: separate connections per traffic class, which avoid head-of-line blocking.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::limits::{
     PEER_VOTE_BYTES_MAX, PEER_VOTE_TIMEOUT_MS,
 };
 
-/// One of the connections between two nodes, in one direction: answers come back on it.
+/// One of the connections from a node to a peer. Responses return on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Lane {
     /// Votes, pre-votes, heartbeats, rounds of reads and transfers of leadership.
@@ -17,13 +17,13 @@ pub(super) enum Lane {
     Entries,
     /// Checkpoints.
     Bulk,
-    /// What nodes ask each other beside Raft.
+    /// Node-to-node calls outside Raft.
     Node,
-    /// What they say to each other of eventual databases: it may be much, and nobody waits for it.
+    /// Replication of eventual databases, which may be bulky but is not latency-sensitive.
     Eventual,
 }
 
-/// A kind of request. On the wire its number; an answer repeats the request's id.
+/// A request's kind, by its number on the wire. A response repeats the request's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Append = 1,
@@ -32,20 +32,20 @@ pub(super) enum Kind {
     PreVote = 4,
     Transfer = 5,
     Call = 6,
-    /// A checkpoint is about to come.
+    /// Starts or resumes a checkpoint transfer.
     Announce = 7,
     Chunk = 8,
-    /// All of it is there.
+    /// Completes a checkpoint transfer.
     Install = 9,
     /// Does this node still follow the sender?
     Follows = 10,
-    /// Would this node take the lead, if the sender left it?
+    /// Would this node accept a leadership transfer?
     WouldLead = 30,
 }
 
-/// The request was served: the payload is its answer.
+/// The frame kind of a successful response.
 pub(super) const RESPONSE: u8 = 128;
-/// It was not: the payload says why.
+/// The frame kind of a rejection. The payload is the reason.
 pub(super) const REFUSAL: u8 = 129;
 
 impl Lane {
@@ -70,10 +70,10 @@ impl Lane {
         all.into_iter().find(|lane| lane.number() == number)
     }
 
-    /// What a request on this lane is.
+    /// Decodes a request's kind.
     ///
     /// # Errors
-    /// Where it has no place on it.
+    /// If the kind is not allowed on this lane.
     pub(super) fn kind(self, number: u8) -> Result<Kind, FrameError> {
         let kinds: &[Kind] = match self {
             Lane::Votes => &[
@@ -101,7 +101,7 @@ impl Lane {
         }
     }
 
-    /// Bytes asked of the kernel at once where requests come.
+    /// The maximum receive buffer on the side that reads requests.
     pub(super) fn request_bytes(self) -> usize {
         match self {
             Lane::Votes => 4 * 1024,
@@ -110,7 +110,7 @@ impl Lane {
         }
     }
 
-    /// The same where answers come.
+    /// The maximum receive buffer on the side that reads responses.
     pub(super) fn response_bytes(self) -> usize {
         match self {
             Lane::Votes | Lane::Entries | Lane::Bulk => 4 * 1024,
@@ -118,8 +118,7 @@ impl Lane {
         }
     }
 
-    /// How long requests may stay unanswered, with nothing coming at all, before the connection is
-    /// taken for dead.
+    /// How long a connection with pending requests may receive nothing before it is considered dead.
     pub(super) fn response_timeout(self) -> Duration {
         Duration::from_millis(match self {
             Lane::Votes => PEER_VOTE_TIMEOUT_MS,

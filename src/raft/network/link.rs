@@ -1,8 +1,8 @@
-//! A lane to one node: made when it is needed, made anew when it breaks.
+//! An outbound lane to one node, which connects on demand and reconnects after a failure.
 //!
-//! Requests leave in the order they were made. While the node cannot be reached they are refused at
-//! once, but for the one that tries again; whoever asks knows best whether to repeat. When the
-//! connection breaks, what may have left this node ends as unanswered and the rest as not sent.
+//! Requests are sent in order. While the node is unreachable they fail immediately, until the backoff ends and a
+//! request triggers a reconnect. Retrying is up to the caller. When the connection breaks, requests that may have been
+//! sent fail with `NoResponse`, and the rest with `NotSent`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -33,7 +33,7 @@ use crate::metrics::Histogram;
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Stream};
 
-/// What a connection needs to know of its own node.
+/// The local node's identity, credentials and statistics, shared by all connections.
 pub(super) struct LocalNode {
     pub node_id: u64,
     pub auth: PeerAuth,
@@ -41,13 +41,13 @@ pub(super) struct LocalNode {
     pub tls: Option<Tls>,
     pub counters: Rc<Counters>,
     pub versions: Cell<Versions>,
-    /// How long heartbeats took to each node and back.
+    /// Heartbeat round-trip times by node id.
     pub round_trips: RefCell<BTreeMap<u64, Histogram>>,
-    /// Where members were found that may have left the address at which the cluster knows them.
+    /// Alternative addresses of members that may have moved, by id and membership address.
     pub moved: RefCell<HashMap<(u64, NodeAddress), NodeAddress>>,
 }
 
-/// Whom a lane leads to. Id 0: whoever lives there.
+/// A link's destination. Id 0 accepts any node at the address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Target {
     pub id: u64,
@@ -62,39 +62,39 @@ pub(super) struct Link {
     outbox: Outbox,
     pending: RefCell<BTreeMap<u64, Pending>>,
     request_id_next: Cell<u64>,
-    /// When something was asked, or came, for the last time, by the core's own clock: one that was
-    /// busy has not yet looked at what came.
+    /// The times of the last request and response. They use the core's clock, because a busy core has not yet read what
+    /// arrived.
     last_request: Cell<CoreInstant>,
     last_response: Cell<CoreInstant>,
     backoff_ms: Cell<u64>,
     connected_before: Cell<bool>,
-    /// The next attempt goes where the node was found, if it was.
+    /// The next attempt uses the node's alternative address, if it has one.
     try_moved: Cell<bool>,
 }
 
 enum State {
     Idle,
     Connecting,
-    /// Since then.
+    /// Connected since the given time.
     Up(Stream, Instant),
-    /// Not to be tried before.
+    /// Backing off until the given time, after the given error.
     Down(Instant, Rc<str>),
     Closed,
 }
 
-/// A request without its answer.
+/// A request that awaits its response.
 struct Pending {
-    /// Where its frame begins in the outbox.
+    /// The offset of its frame in the outbox's byte stream.
     start: u64,
     since: CoreInstant,
-    /// Takes as long as it takes.
+    /// Exempt from the response timeout.
     no_timeout: bool,
-    /// Answered at once: how long that takes is the way's length.
+    /// The peer responds immediately, so the latency measures the round trip.
     measures_rtt: bool,
     response: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
-/// A request's answer, or what became of it.
+/// Receives a request's response or error.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<Bytes, CallError>>;
 
 impl Link {
@@ -114,10 +114,10 @@ impl Link {
         })
     }
 
-    /// Queues a request at once; dropping the answer leaves it on its way.
+    /// Queues a request immediately. Dropping the receiver does not cancel it.
     ///
     /// # Errors
-    /// [`CallError::NotSent`] where it was not queued.
+    /// [`CallError::NotSent`] if the request was not queued.
     pub(super) fn request(
         self: &Rc<Self>,
         kind: Kind,
@@ -148,11 +148,10 @@ impl Link {
         Ok(receiver)
     }
 
-    /// Has a connection before anything is asked, if there is none. One that cannot be had is tried again with
-    /// the next call.
+    /// Connects ahead of any request, unless already connected. After a failure, a later call retries.
     pub(super) fn keep_warm(self: &Rc<Self>, now: CoreInstant) {
         self.last_request.set(now);
-        // Why not is said where something is asked.
+        // The next request reports the error.
         let _ = self.make_connection(now.real);
     }
 
@@ -182,7 +181,7 @@ impl Link {
         }
     }
 
-    /// One connection, from the attempt to its end.
+    /// Runs one connection, from connect to close.
     async fn run(self: Rc<Self>) {
         let deadline = Duration::from_millis(PEER_CONNECT_MS);
         let connected = match net::with_timeout(deadline, self.connect()).await {
@@ -198,14 +197,14 @@ impl Link {
             }
             Err(reason) => reason,
         };
-        // A connection that held for a while was a good one: the next may be tried at once.
+        // Reset the backoff after a connection that lasted a while.
         if started.elapsed() > Duration::from_millis(PEER_CONNECT_MS) {
             self.backoff_ms.set(PEER_BACKOFF_MS_MIN);
         }
         self.on_disconnect(&reason);
     }
 
-    /// One connection, its handshake made.
+    /// Opens a connection and completes the handshake.
     pub(super) async fn connect(&self) -> Result<(Channel, Reader), String> {
         let address = self.next_address();
         let found = net::resolve(&address.host, address.peer_port).await;
@@ -221,7 +220,7 @@ impl Link {
         Err(refused.map_or_else(String::new, |refused| refused.to_string()))
     }
 
-    /// Where the node is tried next: in turn where it should be, and where it was found.
+    /// The address to try next. Alternates between the membership's address and the alternative one.
     fn next_address(&self) -> NodeAddress {
         let known = (self.target.id, self.target.address.clone());
         let try_moved = self.try_moved.replace(!self.try_moved.get());
@@ -253,7 +252,7 @@ impl Link {
         Ok((channel, reader))
     }
 
-    /// Sends and receives until the connection ends. Answers why it did.
+    /// Sends and receives until the connection ends. Returns the reason.
     async fn serve(&self, channel: &Channel, reader: Reader) -> String {
         {
             let mut state = self.state.borrow_mut();
@@ -302,7 +301,7 @@ impl Link {
             }
             kind => return Err(FrameError::Kind(kind)),
         };
-        // One that nobody waits for any more is no news.
+        // A response without a pending request is ignored.
         if let Some(pending) = self.pending.borrow_mut().remove(&frame.id) {
             if pending.measures_rtt {
                 let ns = pending.since.real.elapsed().as_nanos() as u64;
@@ -314,7 +313,7 @@ impl Link {
         Ok(())
     }
 
-    /// The connection is gone, or did not come about.
+    /// Handles a lost or failed connection: starts the backoff and fails the pending requests.
     fn on_disconnect(&self, reason: &str) {
         let reason: Rc<str> = format!("{}: {reason}", self.name()).into();
         let pause = Duration::from_millis(self.backoff_ms.get());
@@ -337,8 +336,7 @@ impl Link {
         tracing::debug!("connection ({:?}) to {reason}", self.target.lane);
     }
 
-    /// Looks whether the connection is dead, or not needed. Answers whether the link may be
-    /// forgotten.
+    /// Closes the connection if it is dead or idle. Returns whether the link can be removed.
     pub(super) fn sweep(&self, now: CoreInstant) -> bool {
         let unused = now - self.last_request.get() > Duration::from_millis(PEER_IDLE_MS);
         let stream = match &*self.state.borrow() {
@@ -364,7 +362,7 @@ impl Link {
         matches!(*self.state.borrow(), State::Up(..))
     }
 
-    /// The connection, where there is one to a node that is known.
+    /// Describes the connection, if it is up and the peer's id is known.
     pub(super) fn connection(&self) -> Option<PeerConnection> {
         match (&*self.state.borrow(), self.target.id) {
             (State::Up(_, since), id) if id != 0 => {
@@ -383,8 +381,8 @@ impl Link {
     }
 }
 
-/// Connects to the first of `addresses` that answers. All but the last get a part of the time: one
-/// that swallows what it is sent must not use up the others'.
+/// Connects to the first of `addresses` that accepts. All but the last get only a share of the timeout, so that one
+/// that drops packets cannot use it up.
 async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     let Some((last, others)) = addresses.split_last() else {
         return Err("no known address".to_string());
@@ -404,7 +402,7 @@ async fn connect_any(addresses: &[SocketAddr]) -> Result<Stream, String> {
     })
 }
 
-/// The answer as a future, whatever became of the request.
+/// Awaits a request's response, or returns the error from queueing it.
 pub(super) async fn await_response(
     requested: Result<ResponseReceiver, CallError>,
 ) -> Result<Bytes, CallError> {
@@ -422,7 +420,7 @@ mod tests {
     fn unresponsive_address_leaves_time_for_the_next() {
         net::run_test(async {
             let any = "127.0.0.1:0".parse().unwrap();
-            // Its queue of connections is full, and nobody takes any: what comes now is dropped.
+            // A listener with a full backlog drops further connection attempts.
             let full = crate::rt::socket::listen(any, 0).unwrap();
             let unresponsive = full.local_addr().unwrap();
             let timeout = Duration::from_millis(50);

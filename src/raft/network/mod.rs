@@ -1,32 +1,32 @@
-//! How nodes reach each other: openraft's requests ([`Peers`](super::peers::Peers)), and nodes' own,
-//! over TCP.
+//! The TCP transport between nodes, for openraft's requests ([`Peers`](super::peers::Peers)) and node-to-node calls.
 //!
 //! ```text
 //! Transport: Peers -> Link (a lane to one node) -> Outbox -> socket
 //!            socket -> Reader -> Session (serving) -> the group, a PeerHandler, the Receiver
 //! ```
 //!
-//! A node listens at one port. To each peer it makes up to five connections, one a [`lane`], so
-//! that votes and heartbeats wait behind nothing, and a leader may make one more for when its core
-//! is busy ([`repeater`]); requests go from the side that connected, answers come back. Each begins
-//! with a [`handshake`] by which both show that they know the cluster's secret; without one, who
-//! comes from another machine is refused ([`admission`]). What follows is encrypted by certificates, or by
-//! keys that come of the secret ([`noise`]).
+//! A node listens on one port. It opens up to five connections to each peer, one per [`lane`], so that votes and
+//! heartbeats never queue after bulk traffic. A leader may open one more for heartbeats while its core is busy
+//! ([`repeater`]). The connecting side sends requests, and the other side responds.
+//!
+//! Each connection starts with a [`handshake`] in which both sides prove that they know the cluster's secret. Without a
+//! secret or certificates, other machines are rejected ([`admission`]). Traffic is encrypted by TLS, or with keys
+//! derived from the secret ([`noise`]).
 //!
 //! Invariants
 //! - Requests on one lane to one node arrive in the order they were made, or not at all.
-//! - A request ends as answered, as refused, as surely not sent, or as unanswered: then it may have
-//!   been served.
-//! - Nothing is believed of a connection before its handshake, and nothing of a frame before its
-//!   checksum. No bytes make this node panic, or take more memory than came.
-//! - An append is answered once it is on disk, a heartbeat once it was heard.
-//! - A checkpoint reaches the group when it is whole, and not before.
-//! - Every queue has a bound: bytes to a node, requests in flight, requests served, strangers.
-//! - Strangers take no member's place: members are connected before they need it ([`warm`]), and who comes
-//!   from where a member was has places of his own.
+//! - A request ends with a response, a rejection, as certainly not sent, or without a response. In the last case it may
+//!   have been served.
+//! - A connection is not trusted before its handshake, nor a frame before its checksum. No input makes this node panic,
+//!   or allocate much more than it received.
+//! - An append is acknowledged once it is on disk, a heartbeat once it is accepted.
+//! - A checkpoint reaches the group only when it is complete.
+//! - Every queue is bounded: bytes to a node, requests in flight, requests being served, pending handshakes.
+//! - Unauthenticated connections cannot crowd out members. Members connect ahead of time ([`warm`]), and their IP
+//!   addresses have a separate handshake quota.
 //!
-//! Not done here: repeating requests (openraft does, and whoever calls), finding nodes
-//! (`discovery/`), and noticing that certificates were renewed (a node reads them at its start).
+//! Retries are left to openraft and other callers, and finding nodes to `discovery/`. Certificates are read only at
+//! startup.
 
 mod admission;
 mod architecture;
@@ -64,14 +64,14 @@ pub use connections::PeerConnection;
 pub use counters::TransportCounters;
 pub use transport::{Transport, TransportOptions};
 
-/// Why a call to a node brought nothing.
+/// Why a call to another node failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallError {
-    /// The request did not leave this node: it was surely not served.
+    /// The request did not leave this node, so it was certainly not served.
     NotSent(String),
-    /// No answer came: it may have been served.
+    /// No response arrived. The request may have been served.
     NoResponse(String),
-    /// The node says no, and why: as its [`PeerHandler`] has it.
+    /// The peer rejected the request, with the reason from its [`PeerHandler`].
     Refused(String),
 }
 
@@ -87,12 +87,12 @@ impl fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// Answers what other nodes ask of this one.
+/// Handles calls from other nodes.
 pub trait PeerHandler {
-    /// A request of node `from`. The call itself runs in the order of arrival and must not wait;
-    /// its future may take its time, and goes on when the asking side is gone.
+    /// Handles a request from node `from`. This method is called in arrival order and must not block. The returned
+    /// future may take long, and keeps running if the caller disconnects.
     ///
     /// # Errors
-    /// The text that the asking side gets in [`CallError::Refused`].
+    /// The text that the caller gets in [`CallError::Refused`].
     fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>>;
 }

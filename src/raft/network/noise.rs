@@ -1,17 +1,16 @@
 //! Encryption between nodes that know a secret and have no certificates: Noise with a pre-shared key.
 //!
-//! The handshake is `Noise_NNpsk0_25519_AESGCM_SHA256` (noiseprotocol.org, revision 34). Its two messages
-//! travel in the handshake of nodes ([`handshake`](super::handshake)). What is said later goes in messages of
-//! its own:
+//! The handshake is `Noise_NNpsk0_25519_AESGCM_SHA256` (noiseprotocol.org, revision 34). Its two messages are part of
+//! the peer [`handshake`](super::handshake). Later traffic is framed as:
 //!
 //! ```text
-//! length u16 | sealed content: 16 bytes more than it had
+//! length u16 | ciphertext with a 16-byte tag
 //! ```
 //!
-//! - Each connection has keys of its own. Who learns the secret later cannot read what was said before.
-//! - Who sees a handshake can try secrets on it, as many as he likes. So a secret has to be long and random.
+//! - Each connection has its own keys, with forward secrecy: a leaked secret does not expose past traffic.
+//! - A recorded handshake allows offline guessing, so the secret must be long and random.
 //!
-//! Not done here: sockets. Bytes go in and come out.
+//! The cipher works on buffers and does no I/O itself.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -22,10 +21,10 @@ use snow::{Builder, HandshakeState, TransportState};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 
-/// Tells the key of this use from any other that the secret may have.
+/// The domain separation label for deriving the key from the secret.
 const KEY_LABEL: &[u8] = b"quorate, what nodes say to each other, 1";
 
-/// A message of the handshake: a public key that serves once, and a code.
+/// The size of a handshake message: an ephemeral public key and a tag.
 pub(super) const NOISE_MESSAGE_BYTES: usize = 32 + TAG_BYTES;
 
 const LENGTH_BYTES: usize = 2;
@@ -33,7 +32,7 @@ const TAG_BYTES: usize = 16;
 const PLAINTEXT_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 
 fn derive_key(secret: &[u8]) -> [u8; 32] {
-    // A key of any length will do: `new_from_slice` fails for none.
+    // HMAC accepts keys of any length, so `new_from_slice` cannot fail.
     let mut key = [0; 32];
     if let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(secret) {
         mac.update(KEY_LABEL);
@@ -42,7 +41,7 @@ fn derive_key(secret: &[u8]) -> [u8; 32] {
     key
 }
 
-/// One side of a handshake that covers `prologue`, which both sides know.
+/// Builds one side of a handshake that authenticates `prologue`, which both sides know.
 fn handshake_state(
     secret: &[u8],
     prologue: &[u8],
@@ -57,11 +56,11 @@ fn handshake_state(
     }
 }
 
-/// The side that speaks first, until it is answered.
+/// The initiating side, while it awaits the response.
 pub(super) struct Initiator(HandshakeState);
 
 impl Initiator {
-    /// Answers with the message to be sent.
+    /// Starts the handshake, and returns the message to send.
     pub(super) fn new(secret: &[u8], prologue: &[u8]) -> io::Result<(Initiator, Vec<u8>)> {
         let start = || -> Result<_, snow::Error> {
             let mut side = handshake_state(secret, prologue, true)?;
@@ -72,15 +71,15 @@ impl Initiator {
         start().map_err(io::Error::other)
     }
 
-    /// Takes the answer. `None`: whoever sent it does not know the secret.
+    /// Completes the handshake. `None` if the responder does not know the secret.
     pub(super) fn finish(mut self, response: &[u8]) -> Option<Cipher> {
         self.0.read_message(response, &mut []).ok()?;
         self.0.into_transport_mode().ok().map(Cipher::new)
     }
 }
 
-/// Answers a greeting: with the message to be sent. `None`: whoever sent it does not know the secret. That he
-/// does is certain only once he has sent something behind that: a greeting may be somebody else's, repeated.
+/// Processes the initiator's message, and returns the cipher and the response. `None` if the secret is wrong. The
+/// message may be a replay, so the initiator is authenticated only by its first encrypted message.
 pub(super) fn respond(secret: &[u8], prologue: &[u8], init: &[u8]) -> Option<(Cipher, Vec<u8>)> {
     let mut side = handshake_state(secret, prologue, false).ok()?;
     side.read_message(init, &mut []).ok()?;
@@ -89,13 +88,13 @@ pub(super) fn respond(secret: &[u8], prologue: &[u8], init: &[u8]) -> Option<(Ci
     Some((Cipher::new(side.into_transport_mode().ok()?), message))
 }
 
-/// A connection's keys, and what came and was not taken.
+/// A connection's keys and buffered input.
 pub(super) struct Cipher {
     keys: TransportState,
     input: Vec<u8>,
-    /// Bytes of `input` that are done with.
+    /// The number of bytes of `input` already decrypted.
     consumed: usize,
-    /// A message that was longer than the buffer it was asked for with, and how much of it was taken.
+    /// A decrypted message that did not fit the caller's buffer, and how much of it was returned.
     plaintext: Vec<u8>,
     taken: usize,
 }
@@ -111,7 +110,7 @@ impl Cipher {
         }
     }
 
-    /// Appends to `out` what goes over the wire for `plaintext`.
+    /// Encrypts `plaintext`, and appends the framed messages to `out`.
     ///
     /// # Errors
     /// After 2^64 messages.
@@ -128,15 +127,15 @@ impl Cipher {
         Ok(())
     }
 
-    /// Takes in what came over the wire.
+    /// Buffers received ciphertext.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
     }
 
-    /// Puts content into the front of `buffer`. Answers how much; 0 where no message has come whole.
+    /// Decrypts into `buffer`. Returns the number of bytes, 0 if no complete message has arrived.
     ///
     /// # Errors
-    /// What came was not sent by the other side, or was changed.
+    /// If a message was forged or modified.
     pub(super) fn open(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut count = 0;
         while count < buffer.len() {
@@ -176,7 +175,7 @@ impl Cipher {
     }
 }
 
-/// The message that begins at `at`, and where it ends; `None` where it has not come whole.
+/// The message at offset `at`, and its end; `None` if it is incomplete.
 fn next_message(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let length = input.get(at..at + LENGTH_BYTES)?.try_into().ok()?;
     let start = at + LENGTH_BYTES;
@@ -184,7 +183,7 @@ fn next_message(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     Some((input.get(start..end)?, end))
 }
 
-/// A connection that a thread uses, whose socket does not wait.
+/// An encrypted non-blocking socket, for use on a plain thread.
 pub(super) struct NoiseStream {
     pub cipher: Cipher,
     pub stream: TcpStream,
@@ -207,7 +206,7 @@ impl Read for NoiseStream {
 }
 
 impl Write for NoiseStream {
-    /// Sends all of it. Behind an error, nothing more may be written.
+    /// Writes all of `plaintext`. After an error, the stream must not be written again.
     fn write(&mut self, plaintext: &[u8]) -> io::Result<usize> {
         let mut sealed = Vec::with_capacity(plaintext.len() + 64);
         self.cipher.seal(plaintext, &mut sealed)?;
@@ -247,7 +246,7 @@ mod tests {
                 }
             }
             assert!(opened == plaintext, "{step} bytes at a time");
-            // And back.
+            // Use the other direction next.
             std::mem::swap(&mut one, &mut other);
         }
     }
@@ -272,7 +271,7 @@ mod tests {
             let opened = other.open(&mut [0; 100]);
             assert!(matches!(opened, Err(_) | Ok(0)), "{at}: {opened:?}");
         }
-        // Nor twice.
+        // A replayed message.
         let (mut one, mut other) = pair(b"secret");
         let mut sealed = Vec::new();
         one.seal(b"a word", &mut sealed).unwrap();

@@ -1,8 +1,8 @@
-//! A checkpoint on its way in: kept on disk until it is whole, then installed.
+//! Receives a checkpoint: stages it on disk until it is complete, then installs it.
 //!
-//! What came is kept when the connection breaks, for whoever sends the same checkpoint next, and
-//! forgotten when the disk takes no more of it: it may be what fills the disk. The group hears of a
-//! checkpoint only once it is whole: a half replaced state must not exist.
+//! Received chunks survive a broken connection, so that any sender of the same checkpoint can resume. They are
+//! discarded if a write fails, since they may be what fills the disk. The group sees only complete checkpoints, so its
+//! state is never half replaced.
 //!
 //! ```text
 //! on the disk, for each chunk     length u32 | crc32 u32 | bytes
@@ -37,7 +37,7 @@ use crate::rt::scratch::Scratch;
 /// Bytes in front of a chunk on the disk.
 const HEADER_BYTES: usize = 8;
 
-/// The one checkpoint that this node may be receiving.
+/// Receives at most one checkpoint at a time.
 pub(super) struct Receiver {
     folder: PathBuf,
     counters: Rc<Counters>,
@@ -46,9 +46,9 @@ pub(super) struct Receiver {
 
 struct Receiving {
     meta: Meta,
-    /// Its leader's, of the newest announcement.
+    /// The leader's vote from the latest announcement.
     vote: Vote,
-    /// The connection that announced it last: only this one may go on.
+    /// The connection that announced the checkpoint last. Only it may send chunks.
     connection: u64,
     scratch: Scratch,
     scratch_bytes: u64,
@@ -69,7 +69,7 @@ impl Receiver {
         })
     }
 
-    /// A sender is about to send a checkpoint, or the rest of it.
+    /// Handles the announcement of a new or resumed transfer.
     pub(super) fn announce(
         self: Rc<Self>,
         group: Group,
@@ -99,7 +99,7 @@ impl Receiver {
             return Ok(AnnounceResponse::Done(SnapshotResponse::new(local_vote)));
         }
         if meta.last_log_id <= committed {
-            // Nothing of it is needed; openraft takes the leader's claim in and says so.
+            // No chunks are needed, but openraft must still accept the leader's vote and respond.
             let no_chunks = stream::empty().boxed_local();
             let installed = install(group, vote, meta, no_chunks).await;
             return installed.map(AnnounceResponse::Done);
@@ -135,7 +135,7 @@ impl Receiver {
         Ok(AnnounceResponse::Send(receiving.progress()))
     }
 
-    /// Keeps a chunk: a number of 64 bits, then its bytes.
+    /// Stores a chunk. The payload is a 64-bit sequence number, then the chunk's bytes.
     pub(super) fn chunk(self: &Rc<Self>, connection: u64, payload: Bytes) -> ResponseFuture {
         let Some((number, bytes)) = payload.split_first_chunk() else {
             return reject("chunk without a sequence number");
@@ -173,7 +173,7 @@ impl Receiver {
         .boxed_local()
     }
 
-    /// Everything was sent, says the sender: installs it if that is what is here.
+    /// Installs the checkpoint, if the sender's chunk count and checksum match what was received.
     pub(super) fn install(
         self: Rc<Self>,
         group: Group,
@@ -211,12 +211,12 @@ impl Receiver {
         let installing = installing.boxed_local().shared();
         receiving.installing = Some(installing.clone());
         drop(current);
-        // It goes on whether or not the sender stays.
+        // The install continues even if the sender disconnects.
         rt::spawn(installing.clone().map(drop));
         installing.boxed_local()
     }
 
-    /// Forgets what nobody has gone on with for long.
+    /// Discards a transfer that has been idle for too long.
     pub(super) fn sweep(&self, now: Instant) {
         let timeout = Duration::from_millis(PEER_CHECKPOINT_RESUME_MS);
         self.current.borrow_mut().take_if(|receiving| {
@@ -228,7 +228,7 @@ impl Receiver {
         self.current.borrow_mut().take();
     }
 
-    /// Lets what is being received meet a full disk.
+    /// Makes the current transfer hit a full disk.
     #[cfg(test)]
     pub(super) fn fill_disk(&self) {
         let full = Scratch::full();
@@ -237,7 +237,7 @@ impl Receiver {
     }
 }
 
-/// What is being received, if chunk `number` of this connection is what comes next.
+/// The current transfer, if it expects chunk `number` from this connection next.
 fn expected(
     current: &mut Option<Receiving>,
     connection: u64,
@@ -262,7 +262,7 @@ impl Receiving {
         }
     }
 
-    /// The chunks as they came, read back one at a time.
+    /// Reads the stored chunks back, one at a time.
     fn chunks(&self) -> Chunks {
         let rest = (self.scratch.clone(), 0, self.chunks);
         let chunks = stream::try_unfold(rest, async |(scratch, offset, chunks)| {
@@ -302,7 +302,7 @@ async fn install(
     meta: Meta,
     snapshot: Chunks,
 ) -> Result<SnapshotResponse<Types>, String> {
-    // Meanwhile more may have been committed; what contradicts it would stop the core.
+    // More may have been committed meanwhile, and a conflicting checkpoint would stop the core.
     let (_, committed) = vote_and_committed(group).await?;
     let index = |id: Option<LogId>| id.map(|id| id.index);
     if meta.last_log_id > committed && index(meta.last_log_id) <= index(committed) {
@@ -322,12 +322,12 @@ async fn install(
     installed.map_err(|error| error.to_string())
 }
 
-/// The group's vote, and what it knows to be committed and has.
+/// The group's vote, and the last committed entry in its log.
 async fn vote_and_committed(group: &Group) -> Result<(Vote, Option<LogId>), String> {
     group.reject_if_stuck().map_err(|error| error.to_string())?;
     let (sender, receiver) = oneshot::channel();
     let requested = group.raft.external_request(move |state| {
-        // Whoever asked may be gone with its connection.
+        // The receiver may have been dropped with its connection.
         let _ = sender.send((*state.vote_ref(), state.local_committed().copied()));
     });
     requested.await.map_err(|fatal| fatal.to_string())?;

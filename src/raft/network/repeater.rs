@@ -1,19 +1,18 @@
-//! Heartbeats of a leader whose core is busy.
+//! Sends a leader's heartbeats from a thread while its core is busy.
 //!
-//! Where Raft shares its core with a shard, one long command stops the heartbeats, and the followers would
-//! elect another leader. While the core stands still, a thread sends them.
+//! If Raft shares its core with a shard, one long command stops the heartbeats, and the followers would elect another
+//! leader.
 //!
-//! The thread has connections of its own. The core makes them, with the same handshake and encryption as
-//! any other, and hands them over. So nobody else writes to them, whatever the core was doing when it
-//! stopped.
+//! The thread has its own connections. The core opens them with the usual handshake and encryption, then passes them to
+//! the thread. So the thread is their only writer, wherever the core stalled.
 //!
 //! Invariants
-//! - The thread repeats what the leader has sent last, without a word about the log: as if the network had
-//!   delivered a heartbeat twice. A follower waits longer, and nothing else changes.
-//! - No lease, no read and no look for a quorum counts the answers (`peers::answered`). An
-//!   answer that names a later vote ends the thread's work.
-//! - The thread speaks for [`LEADER_BUSY_MS_MAX`] after the core's last sign of life at most, and only if
-//!   the node led then.
+//! - The thread repeats the leader's last vote without any log information, like a duplicated heartbeat. It only resets
+//!   the follower's election timer.
+//! - Leases, reads and quorum checks do not count the responses (`peers::acks`). A response with a higher vote stops
+//!   the heartbeats.
+//! - The thread sends for at most [`LEADER_BUSY_MS_MAX`] after the core's last keepalive, and only if the node was
+//!   leader then.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -37,17 +36,17 @@ use super::lane::{Kind, RESPONSE};
 use super::link::{Link, Target};
 use super::transport::Shared;
 
-/// The core's side.
+/// The core's handle to the heartbeat thread.
 #[derive(Default)]
 pub(super) struct Repeater {
-    /// Under which vote something was sent to followers since the last sign of life.
+    /// The vote of any request sent to followers since the last keepalive.
     sent: Cell<Option<Vote>>,
     keepalive: Arc<Mutex<Keepalive>>,
     thread: RefCell<Option<Sender<HeartbeatConnection>>>,
     attempts: RefCell<BTreeMap<Target, Attempt>>,
 }
 
-/// The core's last sign of life.
+/// The last time that the core was seen running.
 #[derive(Clone, Copy)]
 struct Keepalive {
     at: Instant,
@@ -65,23 +64,23 @@ impl Default for Keepalive {
 /// The last attempt to give the thread a connection.
 struct Attempt {
     started: Instant,
-    /// Held by the attempt, then by the connection.
+    /// Alive while the attempt or its connection is.
     token: Weak<()>,
 }
 
 impl Repeater {
-    /// A leader sends something to a follower, under `vote`.
+    /// Records that the leader sent a follower a request under `vote`.
     pub(super) fn record_send(&self, vote: Vote) {
         self.sent.set(Some(vote));
     }
 
-    /// Ends the thread, which is not to take this for a busy core.
+    /// Stops the thread. Clears the vote first, so that it does not mistake shutdown for a busy core.
     pub(super) fn stop(&self) {
         *self.keepalive.lock() = Keepalive::default();
         self.thread.take();
     }
 
-    /// Has the thread get a connection to `target`, where it has none.
+    /// Opens a connection to `target` for the thread, unless it has one.
     fn ensure_connection(&self, shared: &Rc<Shared>, target: &Target, period: Duration) {
         let mut connections = self.attempts.borrow_mut();
         let connect_timeout = Duration::from_millis(PEER_CONNECT_MS);
@@ -106,7 +105,7 @@ impl Repeater {
                 return;
             };
             drop(reader);
-            // What broke meanwhile is made anew.
+            // If the connection has broken, a later call opens a new one.
             if let Ok(stream) = channel.detach()
                 && !shared.is_stopping()
             {
@@ -117,7 +116,7 @@ impl Repeater {
         });
     }
 
-    /// Gives a connection to the thread, which begins with the first.
+    /// Passes a connection to the thread, and starts the thread if needed.
     fn add_connection(&self, connection: HeartbeatConnection, period: Duration) {
         let mut thread = self.thread.borrow_mut();
         if thread.is_none() {
@@ -132,15 +131,15 @@ impl Repeater {
             *thread = Some(sender);
         }
         if let Some(thread) = &*thread {
-            // The thread ends after this.
+            // The thread outlives this sender.
             let _ = thread.send(connection);
         }
     }
 }
 
-/// Shows the thread that the core lives, and sees to its connections, until the transport stops.
+/// Updates the keepalive and maintains the thread's connections, until the transport stops.
 pub(super) async fn run_keepalive(shared: Rc<Shared>, heartbeat: Duration) {
-    // In this time a leader sends something.
+    // A leader sends at least one request per period.
     let period = 2 * heartbeat;
     let mut last_led = None;
     while !shared.is_stopping() {
@@ -168,8 +167,7 @@ pub(super) async fn run_keepalive(shared: Rc<Shared>, heartbeat: Duration) {
     }
 }
 
-/// The thread. Sleeps while there is nobody to tell anything, and looks at the core every `period`
-/// otherwise.
+/// The thread's main loop. Sleeps while it has no connections, and otherwise checks the keepalive every `period`.
 fn repeat(
     incoming: &Receiver<HeartbeatConnection>,
     keepalive: &Mutex<Keepalive>,
@@ -177,7 +175,7 @@ fn repeat(
 ) {
     let busy_max = Duration::from_millis(LEADER_BUSY_MS_MAX);
     let mut connections: Vec<HeartbeatConnection> = Vec::new();
-    // In answer to this one a later one was named.
+    // The vote to which a follower responded with a higher one.
     let mut outvoted = None;
     loop {
         let next = match connections.is_empty() {
@@ -211,7 +209,7 @@ fn repeat(
     }
 }
 
-/// A connection of the thread's to one follower.
+/// The thread's connection to one follower.
 pub(super) struct HeartbeatConnection {
     stream: Box<dyn Duplex>,
     deframer: Deframer,
@@ -229,10 +227,10 @@ impl HeartbeatConnection {
         }
     }
 
-    /// Looks at the answers that have come. Answers whether one names a later vote.
+    /// Reads the available responses. Returns whether one has a higher vote.
     ///
     /// # Errors
-    /// Where the connection is of no further use.
+    /// If the connection is closed or broken.
     pub(super) fn poll_responses(&mut self) -> io::Result<bool> {
         let mut outvoted = false;
         let mut buffer = [0; 1024];
@@ -253,10 +251,10 @@ impl HeartbeatConnection {
         }
     }
 
-    /// Sends a heartbeat that says nothing but who leads.
+    /// Sends a heartbeat that carries only the leader's vote.
     ///
     /// # Errors
-    /// As write(2); where the follower has long read nothing.
+    /// As write(2), including when the follower has stopped reading and the socket's buffer is full.
     pub(super) fn send_heartbeat(&mut self, vote: Vote) -> io::Result<()> {
         let request = AppendEntriesRequest {
             vote,

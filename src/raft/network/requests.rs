@@ -26,7 +26,7 @@ impl From<CallError> for io::Error {
 
 impl Transport {
     /// # Errors
-    /// Where the peer's address is none.
+    /// If the peer's address is invalid.
     pub(super) fn target(&self, to: &Peer, lane: Lane) -> Result<Target, CallError> {
         let address = to.address.parse().map_err(CallError::NotSent)?;
         let id = to.id;
@@ -150,7 +150,7 @@ impl Peers for Transport {
     }
 }
 
-/// A request's answer, read.
+/// Awaits a request's response and decodes it.
 pub(super) async fn read_response<T>(
     requested: Result<super::link::ResponseReceiver, CallError>,
     read: impl FnOnce(&[u8]) -> io::Result<T>,

@@ -1,4 +1,4 @@
-//! The first byte of the answer to a call between nodes, for the two outcomes that every kind of call has.
+//! The status byte of a response between nodes, for the two outcomes that every kind of call has.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,17 +8,17 @@ pub const OK: u8 = 0;
 /// Failure; the reason follows as text.
 pub const ERROR: u8 = 3;
 
-/// A successful answer without a result.
+/// A success response without a result.
 pub fn ok() -> Bytes {
     Bytes::from_static(&[OK])
 }
 
-/// The result in a successful answer.
+/// The result in a success response.
 pub fn parse_ok(response: &[u8]) -> Option<&[u8]> {
     response.strip_prefix(&[OK])
 }
 
-/// A failure with its reason.
+/// An error response with its reason.
 pub fn error(reason: &str) -> Bytes {
     let mut response = BytesMut::with_capacity(1 + reason.len());
     response.put_u8(ERROR);
@@ -26,7 +26,7 @@ pub fn error(reason: &str) -> Bytes {
     response.freeze()
 }
 
-/// The reason in a failure.
+/// The reason in an error response.
 pub fn parse_error(response: &[u8]) -> Option<String> {
     let reason = response.strip_prefix(&[ERROR])?;
     Some(String::from_utf8_lossy(reason).into_owned())

@@ -1,15 +1,15 @@
-//! A checkpoint on its way out.
+//! Sends a checkpoint to a follower.
 //!
 //! ```text
 //! announce   checkpoint (raft/wire.rs)      -> 0 chunks u64 | checksum u32    send what follows these
 //!                                           -> 1 installed                    done, or a newer leader
-//! chunk      number u64 | bytes             -> nothing, once it is kept
-//! install    chunks u64 | checksum u32      -> installed                      as long as it takes
+//! chunk      number u64 | bytes             -> nothing, once it is stored
+//! install    chunks u64 | checksum u32      -> installed                      no timeout
 //! ```
 //!
-//! The checksum (crc32) runs over the chunks in their order. When the connection breaks the attempt
-//! fails and openraft makes another, with a fresh stream of the newest checkpoint: where that is the
-//! same one the receiver asks for the rest, and the checksum shows that both mean the same chunks.
+//! The checksum (crc32) covers the chunks in order. If the connection breaks, openraft retries with a new stream of the
+//! newest checkpoint. If that is the same checkpoint, the receiver requests only the rest, and the checksum verifies
+//! that both sides have the same prefix.
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,14 +32,14 @@ use crate::raft::types::{Types, Vote};
 use crate::raft::wire;
 use crate::rt;
 
-/// Chunks at the beginning of a checkpoint that the receiver has.
+/// The number and checksum of the chunks transferred so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChunkProgress {
     pub chunks: u64,
     pub checksum: u32,
 }
 
-/// What the receiver says to an announcement.
+/// The receiver's response to an announcement.
 pub(super) enum AnnounceResponse {
     Send(ChunkProgress),
     Done(SnapshotResponse<Types>),
@@ -86,7 +86,7 @@ impl ChunkProgress {
 /// Sends a checkpoint and has it installed.
 ///
 /// # Errors
-/// Whatever kept it from being installed. The receiver keeps what it has for the next attempt.
+/// If the transfer or the install fails. The receiver keeps its chunks for the next attempt.
 pub(super) async fn send(
     transport: &Transport,
     to: &Peer,
@@ -127,7 +127,7 @@ impl Sending<'_> {
         self.transport.request(self.target.clone(), kind, write)
     }
 
-    /// Sends what follows the chunks that the receiver has, a window of them unacknowledged.
+    /// Sends the chunks that the receiver lacks, with a bounded window of unacknowledged bytes.
     async fn chunks(
         &self,
         mut chunks: Chunks,
@@ -177,20 +177,20 @@ impl Sending<'_> {
         })
     }
 
-    /// The receiver has the beginning of other chunks: has it forget them, for the next attempt.
+    /// Makes the receiver discard its mismatched chunks, so that the next attempt starts over.
     async fn reset_receiver(&self) -> io::Error {
         let mismatch = ChunkProgress {
             chunks: u64::MAX,
             checksum: 0,
         };
         let refused = self.request(Kind::Install, |out| mismatch.put(out));
-        // It refuses in any case.
+        // The rejection is expected.
         let _ = await_response(refused).await;
         io::Error::other("the receiver discarded a partial transfer of another checkpoint")
     }
 }
 
-/// Keeps to a number of bytes a second, in the long run.
+/// Limits the average bytes per second.
 struct RateLimiter {
     next: Instant,
 }
@@ -202,7 +202,7 @@ impl RateLimiter {
         }
     }
 
-    /// Waits until `bytes` more may go.
+    /// Waits until `bytes` more may be sent.
     async fn wait(&mut self, bytes: usize, bytes_per_second: u64) {
         if bytes_per_second == 0 {
             return;
@@ -212,7 +212,7 @@ impl RateLimiter {
             rt::sleep(self.next - now).await;
         }
         let seconds = bytes as f64 / bytes_per_second as f64;
-        // What was not used while the receiver was slow is not made up for.
+        // Unused allowance does not accumulate while the receiver is slow.
         self.next = self.next.max(now) + Duration::from_secs_f64(seconds);
     }
 }

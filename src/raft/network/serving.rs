@@ -1,8 +1,7 @@
-//! The listening side: lets peers in and answers what they ask.
+//! The listening side: accepts peers and serves their requests.
 //!
-//! Requests of a connection begin to be served in the order they came; answers leave as they are
-//! ready. Those of the bulk lane are served one after the other, which bounds what a checkpoint
-//! takes in memory.
+//! A connection's requests start in arrival order, and responses are sent as they complete. Requests on the bulk lane
+//! run one at a time, which bounds a checkpoint's memory use.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -31,10 +30,10 @@ use crate::raft::wire;
 use crate::rt;
 use crate::rt::net::{self, Listener, Stream};
 
-/// How long to wait after the kernel gave no connection (no descriptor left).
+/// The delay after a failed accept, such as when descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A request's answer: bytes, or why there is none.
+/// A request's response, or the reason for its rejection.
 pub(super) type ResponseFuture = LocalBoxFuture<'static, Result<Bytes, String>>;
 
 /// Accepts a listener's connections until the transport stops.
@@ -94,7 +93,7 @@ fn admit(shared: &Rc<Shared>, stream: Stream) {
     });
 }
 
-/// The handshake, within its time. `None`: it was a stranger.
+/// Runs the handshake with a timeout. `None` if the peer was rejected.
 async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channel, Reader)> {
     let counters = &shared.local.counters;
     let channel = match Channel::accepted(stream.clone(), shared.local.tls.as_ref()) {
@@ -111,7 +110,7 @@ async fn authenticate(shared: &Shared, stream: &Stream) -> Option<(Hello, Channe
     let received = handshake::accept(&channel, &mut reader, &secrets, node, versions);
     let reason = match net::with_timeout(deadline, received).await {
         Some(Ok(hello)) => {
-            // The kernel's own patience is longer: the connection works without.
+            // On failure the kernel's longer default timeout applies, which is acceptable.
             let _ = stream.set_timeout(Duration::from_millis(PEER_TCP_TIMEOUT_MS));
             shared.local.handshakes.record_member(stream);
             reader.admit(hello.lane, hello.lane.request_bytes());
@@ -136,7 +135,7 @@ fn drop_unauthenticated(shared: &Shared, stream: &Stream, reason: &str) {
         rejected = counters.unauthenticated_dropped;
     };
     shared.local.counters.update(count);
-    // A port scanner must not fill the log: the first is told, then every doubling.
+    // Log only at powers of two, so that a port scanner cannot flood the log.
     if rejected.is_power_of_two() {
         let from = stream
             .peer()
@@ -148,7 +147,7 @@ fn drop_unauthenticated(shared: &Shared, stream: &Stream, reason: &str) {
     stream.shutdown();
 }
 
-/// What a connection's requests share.
+/// The state shared by a connection's requests.
 struct Session {
     shared: Rc<Shared>,
     number: u64,
@@ -160,7 +159,7 @@ struct Session {
     capacity_waker: RefCell<Option<Waker>>,
 }
 
-/// Answers one connection's requests until it ends.
+/// Serves one connection's requests until it closes.
 async fn serve(
     shared: &Rc<Shared>,
     (number, outbox): (u64, Rc<Outbox>),
@@ -208,14 +207,13 @@ impl Session {
         }
     }
 
-    /// Begins to serve a request: what can be done at once is done. Answers with what has to end
-    /// before the next one is looked at.
+    /// Starts serving a request. Returns a future if the request must finish before the next one is read.
     fn start_request(
         self: &Rc<Self>,
         frame: Frame,
     ) -> Result<Option<impl Future<Output = ()> + use<>>, FrameError> {
         let kind = self.lane.kind(frame.kind)?;
-        // A single large one leaves room for others: it was received already.
+        // Cap the charge, so that one large request does not block the others. Its memory is already allocated.
         let bytes = frame.payload.len().min(PEER_SERVED_BYTES_MAX / 2);
         let mut pending = self.dispatch(kind, frame.payload)?;
         if let Some(response) = pending.as_mut().now_or_never() {
@@ -314,7 +312,7 @@ impl Session {
         })
     }
 
-    /// Nobody speaks for another node: a vote is its sender's.
+    /// Checks that `vote` is the sender's: no node may act for another.
     fn check_sender(&self, vote: Vote) -> Result<(), FrameError> {
         if vote.leader_id.node_id == self.from && self.from != self.shared.local.node_id {
             Ok(())
@@ -337,7 +335,7 @@ impl Session {
         }
     }
 
-    /// Waits while too much is being served, or too many answers wait to be read.
+    /// Waits while too many requests are in flight, or too many response bytes are queued.
     async fn wait_for_capacity(&self) {
         poll_fn(|context| {
             let is_full = self.in_flight.get() >= PEER_SERVED_MAX
@@ -352,19 +350,18 @@ impl Session {
     }
 }
 
-/// Answers that a request is not served.
+/// Rejects a request with `reason`.
 pub(super) fn reject(reason: &str) -> ResponseFuture {
     let reason = reason.to_string();
     async move { Err(reason) }.boxed_local()
 }
 
-/// Answers yes or no.
 fn bool_response(yes: bool) -> ResponseFuture {
     let response: &[u8] = if yes { &[1] } else { &[0] };
     async move { Ok(Bytes::from_static(response)) }.boxed_local()
 }
 
-/// A group's answer as bytes.
+/// Encodes the group's response, or turns its error into a rejection.
 pub(super) fn encode_response<T, E: std::fmt::Display>(
     response: Result<T, E>,
     write: impl FnOnce(&mut Vec<u8>, &T),
@@ -375,7 +372,7 @@ pub(super) fn encode_response<T, E: std::fmt::Display>(
     Ok(Bytes::from(out))
 }
 
-/// Whether the entries follow what is here, or was acknowledged, of the leader that is obeyed.
+/// Whether the entries come from the current leader, and continue this node's log or its early acks.
 #[cfg(feature = "sim")]
 fn will_be_accepted(serving: &Serving, request: &AppendEntriesRequest<Types>) -> bool {
     let state = serving.group.state();
@@ -413,11 +410,11 @@ async fn append(serving: Serving, request: AppendEntriesRequest<Types>) -> Resul
     encode_response(response, wire::put_append_response)
 }
 
-/// Answers as soon as the leader's claim was heard: openraft would answer once everything that was
-/// accepted is on disk, and a slow disk would look like a lost follower.
+/// Responds as soon as the leader's vote is accepted. openraft would respond only once all accepted entries are on
+/// disk, so a slow disk would look like a lost follower.
 ///
-/// Only for what tells the sender nothing of this node's log, and only once the claim itself is on
-/// disk: an earlier append under the same vote was answered by openraft.
+/// This applies only if the response reveals nothing about this node's log, and the vote is already on disk: openraft
+/// has acknowledged an earlier append under it.
 async fn heartbeat(
     serving: Serving,
     request: AppendEntriesRequest<Types>,
@@ -436,12 +433,12 @@ async fn heartbeat(
     }
     let (sender, accepted) = oneshot::channel();
     let appended = std::pin::pin!(append(serving.clone(), request));
-    // The core takes this up behind the append: by then the claim was accepted, or not. A log that
-    // ends before the leader's idea of it is for openraft to tell.
+    // The core handles this query after the append, so it has accepted or rejected the vote by then. If the log is
+    // shorter than the leader assumes, openraft must respond.
     let checked = std::pin::pin!(async {
         let requested = serving.group.raft.external_request(move |state| {
             let accepted = *state.vote_ref() == vote && previous.as_ref() <= state.log_ids.last();
-            // The append may have been answered first.
+            // The append may have completed first.
             let _ = sender.send(accepted);
         });
         requested.await.is_ok() && accepted.await == Ok(true)

@@ -1,4 +1,4 @@
-//! Two transports on loopback: calls, strangers, what comes when one goes away.
+//! Two transports on loopback: calls, authentication failures and reconnects.
 
 #[path = "checkpoint_tests.rs"]
 mod checkpoints;
@@ -28,7 +28,7 @@ use crate::rt;
 use crate::rt::free_port::free_port;
 use crate::rt::net::{self, Stream as Socket, run_test};
 
-/// Keeps what it was asked, and answers `from: request`, or not at all to `silence`.
+/// Records each request and responds with `from: request`. Never responds to `silence`.
 #[derive(Default)]
 pub(super) struct Echo {
     pub(super) requests: RefCell<Vec<Bytes>>,
@@ -54,7 +54,7 @@ impl PeerHandler for Echo {
     }
 }
 
-/// A node whose group stands alone.
+/// A test node with its own single-member group.
 pub(super) struct Node {
     pub(super) transport: Transport,
     pub(super) group: Group,
@@ -186,7 +186,7 @@ fn calls_arrive_in_order_and_responses_match_requests() {
         let calls = requests
             .iter()
             .map(|request| one.transport.call(&two.address(), request.clone()));
-        // Dropped answers take nothing from the others.
+        // Queue all calls before awaiting any response.
         let calls: Vec<_> = calls.collect();
         let responses = join_all(calls).await;
         for (request, response) in requests.iter().zip(responses) {
@@ -199,7 +199,7 @@ fn calls_arrive_in_order_and_responses_match_requests() {
         assert!(*two.echo.requests.borrow() == requests);
         let refused = one.transport.call(&two.address(), "refuse".into()).await;
         assert_eq!(refused, Err(CallError::Refused("as asked".into())));
-        // A node may ask itself, and both ask each other on connections of their own.
+        // A node can call itself, and each direction has its own connection.
         let to_self = one.transport.call(&one.address(), "me".into()).await;
         assert_eq!(to_self, Ok("1: me".into()));
         let back = two.transport.call(&one.address(), "back".into()).await;
@@ -219,7 +219,7 @@ fn calls_fail_while_a_peer_is_down_and_reconnect_after_restart() {
         let (one, two) = two_nodes(b"").await;
         let address = two.address();
         assert!(one.transport.call(&address, "a".into()).await.is_ok());
-        // What it may have served is uncertain, what never left is not.
+        // A request that was sent has an unknown outcome; later ones fail as not sent.
         let silent = one.transport.call(&address, "silence".into());
         until(|| two.echo.requests.borrow().len() == 2).await;
         let port = two.stop().await;
@@ -258,14 +258,14 @@ fn unauthenticated_connections_are_dropped_and_counted() {
         assert_eq!(two.transport.counters().unauthenticated_dropped, 1);
         assert!(two.echo.requests.borrow().is_empty());
 
-        // Another protocol, noise, and a node that answers with what it was sent.
+        // Another protocol, junk bytes, and a listener that echoes its input.
         let at = |port| format!("127.0.0.1:{port}").parse().unwrap();
         for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 100], &[255; 3000]] {
             let socket = Socket::connect(at(two.transport.peer_port()))
                 .await
                 .unwrap();
             socket.send(noise.to_vec()).await.0.unwrap();
-            // The end, or a reset where something was not read.
+            // EOF, or a reset if input was left unread.
             let ended = socket.receive(vec![0; 100]).await.0;
             assert!(matches!(ended, Ok(0) | Err(_)));
         }
@@ -308,7 +308,7 @@ fn raft_requests_check_the_target_and_sender_ids() {
         );
         let result = one.transport.pre_vote(&peer(2), request).await;
         assert!(!result.unwrap().vote_granted, "it leads its own group");
-        // Nobody speaks for another.
+        // A node cannot send another node's vote.
         let request = VoteRequest::new(Vote::new(1, 3), None);
         let result = one.transport.pre_vote(&peer(2), request).await;
         assert!(result.is_err());
@@ -317,7 +317,7 @@ fn raft_requests_check_the_target_and_sender_ids() {
     });
 }
 
-/// Whichever of the two connects: who speaks too little is told what to do, or the other is.
+/// In either direction, the connecting node's error explains the version mismatch.
 #[test]
 fn peer_below_the_cluster_version_is_rejected() {
     run_test(async {
@@ -368,7 +368,7 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
             reader.admit(lane, lane.response_bytes());
             let mut bytes = Vec::new();
             let kind = rng.random_range(0..12);
-            // Half of them are plausible to the first field and beyond.
+            // Half of the payloads start with a valid vote.
             let mut payload: Vec<u8> = (0..rng.random_range(0..200))
                 .map(|_| rng.random())
                 .collect();
@@ -383,7 +383,7 @@ fn random_frames_from_a_peer_do_not_stop_a_node() {
                 bytes[5] ^= 1;
             }
             socket.send(bytes).await.0.unwrap();
-            // An answer, or the end of the connection.
+            // Wait for a response or a disconnect.
             let _ = net::with_timeout(Duration::from_millis(50), reader.next()).await;
         }
         assert!(two.transport.counters().protocol_errors > 100);

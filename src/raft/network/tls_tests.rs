@@ -1,4 +1,4 @@
-//! Connections under certificates: whom a node lets in, and what it says of files that are no use.
+//! TLS between nodes: which peers are accepted, and the errors for unusable files.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::raft::GroupOptions;
 use crate::raft::types::Vote;
 use crate::rt::net::run_test;
 
-/// An authority, and what it vouches for.
+/// A test CA that issues node certificates.
 struct TestCa {
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,
     folder: tempfile::TempDir,
@@ -69,7 +69,7 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
         let certificates = || Some(authority.certificates("127.0.0.1"));
         let one = listen_secured(1, certificates()).await;
         let two = listen_secured(2, certificates()).await;
-        // Both ways at once, more than TLS and the sockets hold.
+        // Send in both directions at once, more than the TLS and socket buffers hold.
         let large = Bytes::from(vec![7; 3_000_000]);
         let calls = (0..4).flat_map(|_| {
             let there = one.transport.call(&two.address(), large.clone());
@@ -85,7 +85,7 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
         }
         assert_eq!(one.transport.counters().unauthenticated_dropped, 0);
 
-        // Nothing in the clear, nobody that another authority vouches for, no other host's name.
+        // Plaintext, another CA's certificate, and a listener's certificate for another host are all rejected.
         let plaintext = listen_secured(3, None).await;
         let other = listen_secured(4, Some(TestCa::new().certificates("127.0.0.1"))).await;
         let wrong_host = listen_secured(5, Some(authority.certificates("127.0.0.2"))).await;
@@ -105,7 +105,7 @@ fn tls_accepts_only_peers_with_trusted_certificates() {
     });
 }
 
-/// As a thread does for a leader that is busy: one that was replaced learns of it.
+/// Uses a connection as the heartbeat thread does: a deposed leader learns of the higher vote.
 #[test]
 fn detached_connection_works_with_and_without_tls() {
     run_test(async {

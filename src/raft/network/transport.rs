@@ -38,28 +38,27 @@ use super::receiving::Receiver;
 use super::repeater::{self, Repeater};
 use super::{CallError, PeerHandler};
 
-/// What a node's transport needs to know.
+/// The configuration of a node's transport.
 #[derive(Clone)]
 pub struct TransportOptions {
-    /// This node.
     pub node_id: u64,
     /// The host, a name or an address, at which peers reach this node.
     pub bind: String,
-    /// Where `bind` is a wildcard, also listen on that of the other IP version, if this machine has it.
+    /// If `bind` is a wildcard, also listen on the other IP version's wildcard, if available.
     pub is_dual_stack: bool,
-    /// 0: any free one ([`Transport::peer_port`] tells).
+    /// 0 picks a free port; see [`Transport::peer_port`].
     pub peer_port: u16,
-    /// Whether no other node is expected: then it listens on loopback only, until others may be taken
-    /// or this one asks them something.
+    /// No other node is expected. The transport listens only on loopback, until remote peers are allowed or this node
+    /// sends a request.
     pub is_standalone: bool,
     pub admission: Admission,
     pub architecture: Architecture,
-    /// Secures connections by TLS, at both ends of each. Beside the secret, not in its place.
+    /// Enables mutual TLS. The secret is still checked.
     pub certificates: Option<PeerCertificates>,
-    /// The group's heartbeat, where this executor does other work as well: it is repeated while that
-    /// takes long. `None`: Raft has the core for itself.
+    /// The heartbeat interval if Raft shares its core with other work, which enables the heartbeat thread. `None` if
+    /// Raft has its own core.
     pub shared_core: Option<Duration>,
-    /// The folder on whose disk a checkpoint lies that is being received, without a name.
+    /// The folder for the unnamed temporary file of an incoming checkpoint.
     pub scratch: PathBuf,
 }
 
@@ -71,15 +70,15 @@ pub struct Transport(pub(super) Rc<Shared>);
 pub(super) struct Shared {
     pub local: Rc<LocalNode>,
     listeners: RefCell<Vec<Listener>>,
-    /// Where it is to listen in the end.
+    /// The configured listen address, even while only loopback is bound.
     address: SocketAddr,
-    /// The wildcard of the other IP version, until it was tried.
+    /// The other IP version's wildcard, until binding it has been attempted.
     second_address: Cell<Option<SocketAddr>>,
     pub links: RefCell<HashMap<Target, Rc<Link>>>,
     pub serving: RefCell<Option<Serving>>,
-    /// Who answers calls on a node without a running group.
+    /// Handles calls on a node without a running group.
     pub fallback_handler: RefCell<Option<Rc<dyn PeerHandler>>>,
-    /// When each node last asked something of this one ([`PeerHandler::call`]).
+    /// When each node last called this one ([`PeerHandler::call`]).
     pub last_calls: RefCell<HashMap<u64, Instant>>,
     /// Connections from peers, by number.
     pub accepted: RefCell<HashMap<u64, Accepted>>,
@@ -88,7 +87,7 @@ pub(super) struct Shared {
     pub repeater: Repeater,
     pub checkpoint_bytes_per_second: Cell<u64>,
     stopping: Cell<bool>,
-    /// Tasks that hold the port or a peer's connection, and who waits for their end.
+    /// The number of tasks that hold the port or an inbound connection, and the waker for when none is left.
     running: Cell<usize>,
     stopped: RefCell<Option<Waker>>,
 }
@@ -96,19 +95,19 @@ pub(super) struct Shared {
 /// A connection that a peer made.
 pub(super) struct Accepted {
     pub stream: Stream,
-    /// The node; `None` until it has shown that it knows the secret.
+    /// The peer's id; `None` until it has authenticated.
     pub from: Option<u64>,
     pub since: Instant,
-    /// Answers that wait to be sent.
+    /// Queued responses.
     pub outbox: Rc<Outbox>,
 }
 
-/// Who answers what peers ask.
+/// The handlers for peers' requests.
 #[derive(Clone)]
 pub(super) struct Serving {
     pub group: Group,
     pub handler: Rc<dyn PeerHandler>,
-    /// The vote under which an append was answered last: it is on disk.
+    /// The vote of the last acknowledged append, which is therefore on disk.
     pub persisted_vote: Rc<Cell<Option<Vote>>>,
     /// The last entry that [`Bug::AcknowledgeBeforeCommit`](crate::rt::sim::Bug) acknowledged.
     #[cfg(feature = "sim")]
@@ -116,11 +115,11 @@ pub(super) struct Serving {
 }
 
 impl Transport {
-    /// Listens, on an executor whose core has a [`Ring`](crate::rt::Ring). Nothing is served until
-    /// [`serve`](Transport::serve): peers that ask before are told to come again.
+    /// Starts listening. The executor's core must have a [`Ring`](crate::rt::Ring). Requests are rejected until
+    /// [`serve`](Transport::serve) is called.
     ///
     /// # Errors
-    /// [`Fatal::Setup`] where the port cannot be had or the certificates cannot be used.
+    /// [`Fatal::Setup`] if the port cannot be bound or the certificates are unusable.
     pub async fn listen(options: TransportOptions) -> Result<Transport, Fatal> {
         let tls = options.certificates.as_ref().map(Tls::read).transpose();
         let tls = tls.map_err(|error| Fatal::Setup(format!("TLS between nodes: {error}")))?;
@@ -193,12 +192,12 @@ impl Transport {
         Ok(transport)
     }
 
-    /// Where it listens.
+    /// The port that the transport listens on.
     pub fn peer_port(&self) -> u16 {
         self.0.address.port()
     }
 
-    /// Whom to take from now on.
+    /// Changes the authentication settings for new connections.
     pub fn set_admission(&self, admission: Admission) {
         self.0.local.auth.update(admission);
         if self.0.local.auth.allows_remote() {
@@ -206,7 +205,7 @@ impl Transport {
         }
     }
 
-    /// The cluster speaks this version from now on: nodes that do not are refused.
+    /// Sets the cluster version. Handshakes with nodes that do not support it fail.
     pub fn set_cluster_version(&self, cluster: u16) {
         let versions = &self.0.local.versions;
         versions.set(Versions {
@@ -215,7 +214,7 @@ impl Transport {
         });
     }
 
-    /// From now on serves the group's requests, and `handler` those of other nodes.
+    /// Starts passing Raft requests to `group`, and other nodes' calls to `handler`.
     pub fn serve(&self, group: &Group, handler: Rc<dyn PeerHandler>) {
         *self.0.serving.borrow_mut() = Some(Serving {
             group: group.clone(),
@@ -226,18 +225,17 @@ impl Transport {
         });
     }
 
-    /// From now on has `handler` answer other nodes' calls, on a node that runs no group.
+    /// Starts passing other nodes' calls to `handler`, on a node that runs no group.
     pub fn serve_calls(&self, handler: Rc<dyn PeerHandler>) {
         self.0.fallback_handler.replace(Some(handler));
     }
 
-    /// One request to a node by its address, also before ids are known. Requests to one address
-    /// arrive in the order of the calls. The future need not be polled for the request to leave;
-    /// dropping it drops the answer.
+    /// Sends a request to a node by address, so its id need not be known. Requests to one address arrive in call order.
+    /// The request is sent even if the future is never polled; dropping the future discards the response.
     ///
     /// # Errors
-    /// [`CallError`] says whether the request may have arrived. While the node cannot be reached it
-    /// is refused at once: trying again is the caller's.
+    /// [`CallError`] tells whether the request may have arrived. While the node is unreachable, the call fails
+    /// immediately. Retrying is up to the caller.
     pub fn call(
         &self,
         to: &NodeAddress,
@@ -246,10 +244,10 @@ impl Transport {
         self.call_on(Lane::Node, to, request)
     }
 
-    /// As [`Transport::call`], on a connection of its own: it waits behind nothing else, and nothing else behind it.
+    /// As [`Transport::call`], but on the lane for eventual databases, which is isolated from other traffic.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Transport::call`].
     pub fn call_eventual(
         &self,
         to: &NodeAddress,
@@ -285,18 +283,17 @@ impl Transport {
                 .any(|(target, link)| target.id == node_id && link.is_up())
     }
 
-    /// Members, by id and the address at which the cluster knows them, that were found elsewhere: they are tried
-    /// there, too. The handshake says whether it is them.
+    /// Sets alternative addresses to try for members that may have moved, by id and membership address. The handshake
+    /// verifies their identity.
     pub fn set_moved(&self, moved: HashMap<(u64, NodeAddress), NodeAddress>) {
         *self.0.local.moved.borrow_mut() = moved;
     }
 
-    /// What it has seen.
     pub fn counters(&self) -> TransportCounters {
         self.0.local.counters.read()
     }
 
-    /// How long heartbeats to each node took, there and back, since the start.
+    /// Heartbeat round-trip times by node id, since startup.
     pub fn round_trips(&self) -> Vec<(u64, Histogram)> {
         let trips = self.0.local.round_trips.borrow();
         trips
@@ -305,13 +302,12 @@ impl Transport {
             .collect()
     }
 
-    /// Sends checkpoints no faster than this from the next chunk on; 0: as fast as they go.
+    /// Sets the rate limit for sending checkpoints, from the next chunk on. 0 is unlimited.
     pub fn set_checkpoint_bytes_per_second(&self, bytes_per_second: u64) {
         self.0.checkpoint_bytes_per_second.set(bytes_per_second);
     }
 
-    /// Ends every connection and listens no more. What waits for an answer fails. The port is free
-    /// once this resolves.
+    /// Closes all connections and listeners. Pending requests fail. The port is free once this resolves.
     pub async fn stop(&self) {
         self.0.stopping.set(true);
         let listeners = std::mem::take(&mut *self.0.listeners.borrow_mut());
@@ -320,7 +316,7 @@ impl Transport {
         links.values().for_each(|link| link.close());
         let accepted = std::mem::take(&mut *self.0.accepted.borrow_mut());
         accepted.values().for_each(|one| one.stream.shutdown());
-        // The group holds this transport: without this neither would ever be gone.
+        // Break the reference cycle between the group and this transport.
         self.0.serving.borrow_mut().take();
         self.0.receiver.discard();
         self.0.repeater.stop();
@@ -352,12 +348,12 @@ impl Shared {
         self.stopping.get()
     }
 
-    /// The way to `target`, made where there is none.
+    /// The link to `target`, created if needed.
     pub(super) fn link(self: &Rc<Self>, target: Target) -> Rc<Link> {
         if let Some(link) = self.links.borrow().get(&target) {
             return link.clone();
         }
-        // Who is asked something is to reach this node, too.
+        // The peer must be able to connect back to this node.
         self.open();
         let link = Link::new(self.local.clone(), target.clone());
         self.links.borrow_mut().insert(target, link.clone());
@@ -371,7 +367,7 @@ impl Shared {
             .is_some_and(|serving| serving.group.is_leader())
     }
 
-    /// Whom a leader has sent something lately, by the way on which heartbeats go.
+    /// The heartbeat lane of each member that this node has a link to.
     pub(super) fn followers(&self) -> BTreeSet<Target> {
         let links = self.links.borrow();
         let members = links.keys().filter(|target| target.id != 0);
@@ -397,7 +393,7 @@ impl Shared {
         }
     }
 
-    /// Listens at the node's own address, where it did so on loopback only.
+    /// Listens at the configured address, if only loopback was bound so far.
     fn open(self: &Rc<Self>) {
         self.open_second();
         let address = self.address;
@@ -405,7 +401,7 @@ impl Shared {
         if self.is_stopping() || self.listeners.borrow().iter().any(is_bound) {
             return;
         }
-        // All addresses include loopback, where it listens already.
+        // The wildcard overlaps with loopback, which is already bound.
         let listener = match address.ip().is_unspecified() {
             true => Listener::share(address),
             false => Listener::bind(address),
@@ -420,7 +416,7 @@ impl Shared {
     }
 }
 
-/// Counts a task until it ends.
+/// Counts a task as running until it is dropped.
 pub(super) struct TaskGuard(Rc<Shared>);
 
 impl TaskGuard {
@@ -441,7 +437,7 @@ impl Drop for TaskGuard {
     }
 }
 
-/// Closes connections that are dead or not needed, until the transport stops.
+/// Periodically closes dead and idle connections, until the transport stops.
 async fn sweep(shared: Rc<Shared>) {
     while !shared.is_stopping() {
         crate::rt::sleep(Duration::from_millis(PEER_SWEEP_MS)).await;
@@ -458,12 +454,12 @@ async fn sweep(shared: Rc<Shared>) {
 }
 
 impl Group {
-    /// Starts this member, see [`start_with`](Group::start_with). `transport` is its way to other
-    /// nodes, [`serve`](Transport::serve) theirs to it.
+    /// Starts this member; see [`start_with`](Group::start_with). It sends requests through `transport`, and receives
+    /// them once [`serve`](Transport::serve) is called.
     ///
     /// # Errors
-    /// [`Fatal::Corrupt`] where log, vote and checkpoint contradict each other, [`Fatal::Setup`]
-    /// where the options do.
+    /// [`Fatal::Corrupt`] if the log, vote and checkpoint are inconsistent; [`Fatal::Setup`] if the options are
+    /// invalid.
     pub async fn start(
         options: GroupOptions,
         log: Rc<dyn Log>,

@@ -1,7 +1,7 @@
-//! Connections to the other voters, before they are needed.
+//! Opens connections to the other voters before they are needed.
 //!
-//! When a leader dies, the others have to vote and to replicate at once. Connections that had to be made then
-//! would cost time, and stand behind whoever else knocks at the port.
+//! When a leader dies, the others must vote and replicate immediately. Connecting only then would take time, and
+//! compete with any other connections to the peer port.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::address::NodeAddress;
 use crate::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
-/// What is used as soon as there is another leader, with how a node is named there.
+/// The lanes that a failover needs.
 const LANES: [Lane; 3] = [Lane::Votes, Lane::Entries, Lane::Node];
 
-/// Sees to them until the transport stops.
+/// Keeps the connections open until the transport stops.
 pub(super) async fn keep_connected(shared: Rc<Shared>) {
     while !shared.is_stopping() {
         for (id, address) in voter_peers(&shared) {
@@ -24,7 +24,7 @@ pub(super) async fn keep_connected(shared: Rc<Shared>) {
                 continue;
             };
             for lane in LANES {
-                // Whoever calls a node names its address alone.
+                // Calls identify their target by address only.
                 let id = if lane == Lane::Node { 0 } else { id };
                 let target = Target {
                     id,

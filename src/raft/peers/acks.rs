@@ -1,8 +1,7 @@
-//! Which appends the other nodes have answered, by when they were sent.
+//! Tracks the newest append that each node has acknowledged, and when it was sent.
 //!
-//! Leases and the rounds of reads rest on this account. openraft has one of its own, which is not exact
-//! enough for them, see [`AckTracker`]. A round compares the numbers of appends and not their times: two may
-//! leave at the same moment.
+//! Leases and read rounds rely on this, because openraft's own tracking is not exact enough; see [`AckTracker`]. A
+//! round compares the appends' sequence numbers, since two may be sent at the same instant.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,31 +12,30 @@ use openraft_rt::{Watch as _, WatchReceiver, WatchSender};
 
 use crate::raft::runtime::watch::{Receiver, Sender, Watch};
 
-/// For each node, the last append that it obeyed. When that was sent, the node had voted in no later
-/// term; and for the length of a lease from then on it grants nobody else a vote.
+/// The last append that each node accepted. When it was sent, the node had not voted in a later term, and it grants no
+/// other node a vote for one lease from then.
 ///
-/// openraft keeps the like; but it takes an answer for one to every append in flight that ends at the
-/// same entry, and so one for answered that was never received: the word of a commit, which carries
-/// no entry and leaves while the answer to the entry itself is still on its way.
+/// openraft applies one response to every append in flight that ends at the same entry. So it can count an append as
+/// acknowledged that never arrived: an empty commit notice, sent while the response to the entry itself was in flight.
 #[derive(Clone)]
 pub(in crate::raft) struct AckTracker(Rc<AckState>);
 
 struct AckState {
-    /// How many appends were sent, to anybody.
+    /// The number of appends sent to all nodes.
     sent: Cell<u64>,
     last: RefCell<BTreeMap<u64, Sent>>,
-    /// Changes with every answer.
+    /// Signalled on every ack.
     notifier: Sender<()>,
 }
 
-/// An append that was sent: the how many-th, and when. Two may have left at the same time.
+/// The sequence number and send time of an append.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     number: u64,
     at: Instant,
 }
 
-/// Whatever was sent before it was taken. See [`AckTracker::mark`].
+/// A point in the sequence of sent appends; see [`AckTracker::mark`].
 #[derive(Clone, Copy)]
 pub(in crate::raft) struct Mark(u64);
 
@@ -53,7 +51,7 @@ impl Default for AckTracker {
 }
 
 impl AckTracker {
-    /// Counts an append that is sent now.
+    /// Records that an append is sent now.
     pub(super) fn record_send(&self) -> Sent {
         let number = self.0.sent.get() + 1;
         self.0.sent.set(number);
@@ -61,7 +59,7 @@ impl AckTracker {
         Sent { number, at }
     }
 
-    /// `node` has obeyed the append `sent`.
+    /// Records that `node` accepted the append `sent`.
     pub(super) fn record_ack(&self, node: u64, sent: Sent) {
         {
             let mut acked = self.0.last.borrow_mut();
@@ -73,22 +71,22 @@ impl AckTracker {
         self.0.notifier.send_if_modified(|()| true);
     }
 
-    /// When the last append that `node` obeyed was sent.
+    /// The send time of the last append that `node` accepted.
     pub(in crate::raft) fn last_acked(&self, node: u64) -> Option<Instant> {
         Some(self.last(node)?.at)
     }
 
-    /// Stands between what was sent before and what will be.
+    /// Marks the boundary between the appends sent so far and later ones.
     pub(in crate::raft) fn mark(&self) -> Mark {
         Mark(self.0.sent.get())
     }
 
-    /// Whether `node` has obeyed an append that was sent behind `mark`.
+    /// Whether `node` has accepted an append that was sent after `mark`.
     pub(in crate::raft) fn has_acked_after(&self, node: u64, mark: Mark) -> bool {
         self.last(node).is_some_and(|last| last.number > mark.0)
     }
 
-    /// Tells of every answer that is noted from now on.
+    /// Subscribes to future acks.
     pub(in crate::raft) fn subscribe(&self) -> AckEvents {
         AckEvents(self.0.notifier.subscribe())
     }
@@ -102,7 +100,7 @@ impl AckTracker {
 pub(in crate::raft) struct AckEvents(Receiver<()>);
 
 impl AckEvents {
-    /// Resolves when an answer was noted since the last time. Never once nothing more can be.
+    /// Resolves when an ack was recorded since the last call. Stays pending if the tracker is dropped.
     pub(in crate::raft) async fn next(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending().await

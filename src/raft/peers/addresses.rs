@@ -1,4 +1,4 @@
-//! Where each node is reached now.
+//! The current address of each member.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -12,13 +12,13 @@ use std::rc::Rc;
 pub(in crate::raft) struct Addresses(Rc<RefCell<HashMap<u64, String>>>);
 
 impl Addresses {
-    /// Takes over `members`, in place of all others.
+    /// Replaces all addresses with those of `members`.
     pub(in crate::raft) fn replace<'a>(&self, members: impl Iterator<Item = (u64, &'a str)>) {
         let members = members.map(|(id, address)| (id, address.to_string()));
         *self.0.borrow_mut() = members.collect();
     }
 
-    /// The address of `id`, where it is a member.
+    /// The address of `id`, if it is a member.
     pub(in crate::raft) fn get(&self, id: u64) -> Option<String> {
         self.0.borrow().get(&id).cloned()
     }

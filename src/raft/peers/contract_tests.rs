@@ -1,4 +1,4 @@
-//! The requirements of openraft's network traits, against a peer that answers when it is told to.
+//! Tests the contracts of openraft's network traits, against a peer whose responses the test controls.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -151,7 +151,7 @@ fn a_response_confirms_leadership_as_of_its_request() {
     });
 }
 
-/// A follower answers heartbeats without waiting for its disk, so replication must not use them.
+/// A follower acknowledges heartbeats without waiting for its disk, so replication must not use them.
 #[test]
 fn only_the_heartbeat_worker_uses_the_heartbeat_lane() {
     Glommio::run(async {

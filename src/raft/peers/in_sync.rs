@@ -1,9 +1,8 @@
 //! Tracks the in-sync data voters, which gate replication to witnesses and commits across zones.
 //!
-//! A witness stores log positions and votes for no candidate whose log ends before them. If it had a position
-//! that only the leader can fill, no node could succeed that leader. So it gets an entry only once a quorum's
-//! worth of *data* voters have it. Its acknowledgement then decides nothing; it counts only when voters are out
-//! of sync and the rest are too few.
+//! A witness stores log positions, and rejects candidates whose log is shorter. If it had an entry whose data only the
+//! leader has, no node could succeed that leader. So it gets an entry only once a quorum's worth of *data* voters have
+//! it. Its acknowledgement matters only when voters are out of sync and the rest are too few.
 //!
 //! The entry must also be on the leader's disk, at any durability level. Otherwise a crash could take it from all
 //! data nodes, and the witness would refuse every candidate for ever.
@@ -14,8 +13,8 @@
 //! An out-of-sync voter is not waited for. A voter drops out when it is silent or has lacked an entry for
 //! [`VOTER_OUT_OF_SYNC_MS`], and returns once it lacks only entries younger than [`VOTER_IN_SYNC_LAG_MS`].
 //!
-//! Not done here: safety. Raft's own rules keep committed entries whoever is elected, using log positions. This
-//! module is about liveness: whether some node *can* be elected.
+//! This module is about liveness: whether some node *can* be elected. Safety follows from Raft's own rules, which need
+//! only log positions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,27 +35,27 @@ use crate::rt::CoreInstant;
 
 use super::Peers;
 
-/// What is to be decided of an entry.
+/// A condition on an entry that replication waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryCondition {
-    /// Whether a witness may be told of it.
+    /// The entry may be sent to a witness.
     SendToWitness,
-    /// Whether it counts that this voter, which has data, has it.
+    /// This data voter's ack of the entry counts toward the commit.
     AckCounts(u64),
 }
 
-/// Shared by a leader's ways to its followers, and its group.
+/// The in-sync state, shared by a leader's replication pipelines and its group.
 #[derive(Clone)]
 pub(in crate::raft) struct InSyncVoters(Rc<Shared>);
 
 struct Shared {
-    /// How the group stands; `None` before it runs.
+    /// The group's metrics; `None` until it has started.
     metrics: RefCell<Option<Receiver<RaftMetrics<Types>>>>,
     log: RefCell<Option<Weak<dyn Log>>>,
-    /// Whether the members stand in several zones; and whether it matters at all who is there.
+    /// Whether the members span several zones; and whether tracking is needed at all (for zones or a witness).
     has_zones: Cell<bool>,
     is_needed: Cell<bool>,
-    /// When each node last answered anything.
+    /// When each node last responded to any request.
     last_response: RefCell<BTreeMap<u64, CoreInstant>>,
     lag: RefCell<LagTracker>,
     heartbeat: Duration,
@@ -64,7 +63,7 @@ struct Shared {
 }
 
 impl InSyncVoters {
-    /// `lease`: who is silent for so long is away.
+    /// A voter that is silent for `lease` is out of sync.
     pub(in crate::raft) fn new(heartbeat: Duration, lease: Duration) -> InSyncVoters {
         InSyncVoters(Rc::new(Shared {
             metrics: RefCell::new(None),
@@ -78,13 +77,13 @@ impl InSyncVoters {
         }))
     }
 
-    /// The group runs.
+    /// Connects the tracker to the started group.
     pub(in crate::raft) fn start(&self, metrics: Receiver<RaftMetrics<Types>>, log: Weak<dyn Log>) {
         *self.0.log.borrow_mut() = Some(log);
         *self.0.metrics.borrow_mut() = Some(metrics);
     }
 
-    /// These are the members from now on.
+    /// Updates the tracker for a new membership.
     pub(in crate::raft) fn set_members<'n>(&self, members: impl Iterator<Item = &'n Node>) {
         let (mut zones, mut has_witness) = (BTreeSet::new(), false);
         for node in members {
@@ -95,12 +94,12 @@ impl InSyncVoters {
         self.0.is_needed.set(zones.len() > 1 || has_witness);
     }
 
-    /// Whether the answers of voters with data have to be looked at.
+    /// Whether the acks of data voters are subject to the zone rule.
     pub(super) fn has_zones(&self) -> bool {
         self.0.has_zones.get()
     }
 
-    /// `node` has answered something.
+    /// Records a response from `node`.
     pub(super) fn record_response(&self, node: u64) {
         if self.0.is_needed.get() {
             self.0
@@ -110,7 +109,7 @@ impl InSyncVoters {
         }
     }
 
-    /// Resolves once the answer is yes, for the entry at `index`. Never where this node does not lead any more.
+    /// Resolves once `condition` holds for the entry at `index`. Stays pending if this node is no longer leader.
     pub(super) fn wait(
         &self,
         condition: EntryCondition,
@@ -135,7 +134,7 @@ impl InSyncVoters {
                 ) {
                     break;
                 }
-                // Whether somebody fell silent is looked at besides.
+                // The timeout also rechecks for voters that have stopped responding.
                 if let Ok(Err(_closed)) =
                     Glommio::timeout(shared.heartbeat, metrics.changed()).await
                 {
@@ -192,7 +191,7 @@ impl Shared {
             *lag = LagTracker::new(metrics.current_term, instant);
         }
         let last_response = self.last_response.borrow();
-        // Nobody has to answer a new leader at once.
+        // Give voters a grace period to respond to a new leader.
         let grace_is_over = instant - lag.since > 2 * self.heartbeat;
         let is_silent = |id: u64| {
             let idle = last_response.get(&id).map(|at| instant - *at);
@@ -224,7 +223,7 @@ impl Shared {
     }
 }
 
-/// What is known of a voter now.
+/// A snapshot of one voter's replication state.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Voter<'m> {
     pub id: u64,
@@ -247,7 +246,7 @@ pub(super) struct LagTracker {
     term: u64,
     since: CoreInstant,
     out_of_sync: BTreeSet<u64>,
-    /// Entries that were asked about, and when: one that is older than [`VOTER_IN_SYNC_LAG_MS`], and those since.
+    /// Entries that were checked, and when: one older than [`VOTER_IN_SYNC_LAG_MS`], and all since.
     samples: VecDeque<(CoreInstant, u64)>,
 }
 
@@ -261,7 +260,7 @@ impl LagTracker {
         }
     }
 
-    /// Finds out who is away, as somebody has waited for so long for what is asked of the entry at `index`.
+    /// Updates the out-of-sync set, given that the entry at `index` has been waiting for `waited`.
     pub(super) fn update(
         &mut self,
         configs: &[Vec<Voter>],
@@ -293,7 +292,7 @@ impl LagTracker {
         !self.out_of_sync.contains(&voter.id)
     }
 
-    /// Whether as many voters with data have an entry as a quorum needs, or as are there.
+    /// Whether a quorum's worth of data voters have the entry, or as many as are in sync.
     pub(super) fn have_data(&self, config: &[Voter], index: u64) -> bool {
         let with_data = || config.iter().filter(|voter| !voter.is_witness);
         let in_sync = with_data().filter(|voter| self.is_in_sync(voter)).count();
@@ -301,8 +300,8 @@ impl LagTracker {
         have >= in_sync.min(config.len() / 2 + 1)
     }
 
-    /// Whether the answer of the second of two voters counts, the first of which leads: it is of another zone,
-    /// or the zone of both is no quorum, or a voter of another zone has the entry, or all of those are away.
+    /// Whether the follower's ack counts, for `pair` = (leader, follower). It does if their zones differ, their zone is
+    /// not a quorum, or a data voter in another zone has the entry or all such voters are out of sync.
     pub(super) fn survives_zone_loss(&self, config: &[Voter], pair: [u64; 2], index: u64) -> bool {
         let zone_of = |id| {
             config

@@ -14,7 +14,7 @@ fn voter(id: u64, zone: &'static str, matched: u64) -> Voter<'static> {
     }
 }
 
-/// Two with data, the first of which leads, and a witness.
+/// Two data voters, of which the first leads, and a witness.
 fn two_and_a_witness(second_has: u64) -> Vec<Voter<'static>> {
     vec![
         voter(1, "", 99),
@@ -34,13 +34,13 @@ fn witness_gets_an_entry_once_all_in_sync_voters_have_it() {
     let none = Duration::ZERO;
     assert!(may_send(two_and_a_witness(9), 9, none, now));
     assert!(!may_send(two_and_a_witness(8), 9, none, now));
-    // One that is silent is not waited for, nor one that takes too long.
+    // A silent or slow voter is not waited for.
     let mut silent = two_and_a_witness(8);
     silent[1].is_silent = true;
     assert!(may_send(silent, 9, none, now));
     let late = Duration::from_millis(VOTER_OUT_OF_SYNC_MS + 1);
     assert!(may_send(two_and_a_witness(8), 9, late, now));
-    // Then it is away until it has nearly all of the log.
+    // It then stays out of sync until it has nearly caught up.
     assert!(may_send(two_and_a_witness(8), 10, none, now + LAG / 2));
     assert!(may_send(two_and_a_witness(8), 11, none, now + LAG));
     assert!(!may_send(two_and_a_witness(9), 11, none, now + LAG));
@@ -86,7 +86,7 @@ fn single_zone_quorum_waits_for_an_in_sync_voter_in_another_zone() {
     );
     let unnamed = vec![voter(1, "", 5), voter(2, "", 5), voter(3, "b", 4)];
     assert!(tracker.survives_zone_loss(&unnamed, [1, 2], 5));
-    // A witness elsewhere has nothing that outlasts the zone.
+    // A witness in another zone stores no data, so it is not waited for.
     let witness = vec![voter(1, "a", 5), voter(2, "a", 5), voter(3, "witness", 4)];
     assert!(tracker.survives_zone_loss(&witness, [1, 2], 5));
     let mut lost = config(4);

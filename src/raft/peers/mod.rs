@@ -1,11 +1,11 @@
-//! openraft's way to the other nodes, whatever carries it.
+//! openraft's network traits, implemented over any [`Peers`] transport.
 //!
 //! ```text
 //! openraft -> Network/Client -> Pipeline (appends in flight) -> Peers
-//!                                   |- in_sync: who has to have an entry before
+//!                                   |- in_sync: voters that must have an entry before a witness
 //! ```
 //!
-//! Not done here: connections (`network`).
+//! The connections themselves are in `network`.
 
 mod acks;
 mod addresses;
@@ -41,11 +41,10 @@ pub(super) use in_sync::InSyncVoters;
 /// A checkpoint with its content, on its way to a peer.
 pub(super) type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;
 
-/// A peer's answer, or why there is none.
+/// A peer's response, or the error.
 pub(super) type RpcFuture<T> = LocalBoxFuture<'static, io::Result<T>>;
 
-/// Carries requests to other nodes. Requests to one node arrive in the order they were made. What an
-/// implementation leaves out reaches nobody.
+/// Carries requests to other nodes. Requests to one node arrive in order. The default methods fail as unreachable.
 pub(super) trait Peers {
     fn append(
         &self,
@@ -55,8 +54,8 @@ pub(super) trait Peers {
         to.no_transport()
     }
 
-    /// An append without entries, by which a leader tells that it is there. It may be answered
-    /// before what was accepted is on disk, and does not wait behind appends.
+    /// Sends an append without entries. It does not queue after appends, and may be acknowledged before earlier entries
+    /// are on disk.
     fn heartbeat(
         &self,
         to: &Peer,
@@ -65,18 +64,17 @@ pub(super) trait Peers {
         self.append(to, request)
     }
 
-    /// Asks whether a node has voted for nobody else since the leader of `vote`.
+    /// Queries whether a node's last vote is still for the leader of `vote`.
     fn follows(&self, to: &Peer, _vote: Vote) -> RpcFuture<bool> {
         to.no_transport()
     }
 
-    /// Asks whether a node would take the lead, if this one left it.
+    /// Queries whether a node would accept a leadership transfer.
     fn would_lead(&self, to: &Peer) -> RpcFuture<bool> {
         to.no_transport()
     }
 
-    /// Whether node `id` has asked something of this one lately: it may wait for an entry to be
-    /// committed.
+    /// Whether node `id` called this one recently, and so may be waiting for an entry to commit.
     fn awaits_commits(&self, _id: u64) -> bool {
         false
     }
@@ -90,7 +88,7 @@ pub(super) trait Peers {
         to.no_transport()
     }
 
-    /// Asks whether `vote` would be granted, without anybody keeping a vote.
+    /// Queries whether a vote would be granted. No vote is stored.
     fn pre_vote(&self, to: &Peer, _request: VoteRequest<Types>) -> RpcFuture<VoteResponse<Types>> {
         to.no_transport()
     }
@@ -113,7 +111,7 @@ pub(super) trait Peers {
     }
 }
 
-/// A node to reach.
+/// The target of a request.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub id: u64,
@@ -163,16 +161,16 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The answers to a stream of appends.
+/// The responses to a stream of appends.
 type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
-/// The way to one peer, and what is known of all of them.
+/// What sending to one peer needs: the transport, and the state shared across peers.
 #[derive(Clone)]
 pub(super) struct PeerContext {
     pub peers: Rc<dyn Peers>,
     pub acks: AckTracker,
     pub in_sync: InSyncVoters,
-    /// What is sent there goes without data.
+    /// Entries and checkpoints are sent to this peer without their data.
     pub is_witness: bool,
 }
 
@@ -180,12 +178,12 @@ pub(super) struct PeerContext {
 pub(super) struct Client {
     context: PeerContext,
     addresses: Addresses,
-    /// The peer where it was when this client was made.
+    /// The peer's id and address when this client was created.
     initial: Peer,
 }
 
 impl Client {
-    /// The peer where it is now.
+    /// The peer with its current address.
     fn peer(&self) -> Peer {
         let id = self.initial.id;
         match self.addresses.get(id) {
@@ -194,7 +192,7 @@ impl Client {
         }
     }
 
-    /// An answer is a sign of life, whatever it says.
+    /// Records any response as a sign that the peer is alive.
     fn on_response<T>(&self, response: io::Result<T>) -> Result<T, RPCError<Types>> {
         if response.is_ok() {
             self.context.in_sync.record_response(self.initial.id);
@@ -210,7 +208,7 @@ fn unreachable(error: io::Error) -> RPCError<Types> {
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = Chunks;
 
-    /// Not called: openraft sends entries and heartbeats as streams, where there are some.
+    /// Not called: openraft sends entries and heartbeats through `stream_append`.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,

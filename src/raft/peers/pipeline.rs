@@ -1,10 +1,10 @@
-//! Appends in flight: the next one leaves before the last is answered.
+//! Pipelined replication: sends the next append before the previous one is acknowledged.
 //!
-//! After every entry, openraft sends an append without entries, which says that the entry is committed. The
-//! next entry's append says it too, so this one is held back for that, for [`PEER_COMMIT_DELAY_MS`] at most.
-//! Under load that halves the number of appends and answers. A node that waits for a commit is told at once.
+//! After each entry, openraft sends a *commit notice*: an empty append with the new commit index. The next entry's
+//! append carries that index too, so the notice is delayed for up to [`PEER_COMMIT_DELAY_MS`]. Under load that halves
+//! the number of messages. A node that waits for a commit gets the notice immediately.
 //!
-//! What goes to a witness, and whose answers count, may have to wait for others: see `in_sync`.
+//! Appends to a witness, and acks from the leader's zone, may wait for other voters; see `in_sync`.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -31,8 +31,7 @@ use super::acks::Sent;
 use super::in_sync::EntryCondition;
 use super::{Peer, PeerContext, RpcFuture, unreachable};
 
-/// The answers to the appends of `input`, in their order. Ends with the input, or behind the first
-/// answer that is no success.
+/// The stream of responses to the appends of `input`, in order. Ends with the input, or after the first failure.
 pub(super) struct Pipeline<S> {
     peer: PeerContext,
     to: Peer,
@@ -40,20 +39,19 @@ pub(super) struct Pipeline<S> {
     input: Option<S>,
     in_flight: VecDeque<InFlight>,
     bytes_in_flight: usize,
-    /// A heartbeat comes alone: its stream says that it holds one item.
+    /// A heartbeat is recognized by its input stream, which has exactly one item.
     is_heartbeat: bool,
-    /// The last entry of what was sent; `None` before anything was.
+    /// The last log id sent; `None` before the first append.
     sent_last: Option<Option<LogId>>,
     commit_notice: Option<CommitNotice>,
-    /// Entries that a witness is not told of yet, and what is waited for.
+    /// An append that a witness may not get yet, and the future that releases it.
     deferred: Option<(AppendEntriesRequest<Types>, LocalBoxFuture<'static, ()>)>,
-    /// Up to where the other side has the log, by answers that do not count yet; and what the first of them
-    /// waits for.
+    /// The log ids of acks that do not count yet, and the future that releases the first.
     held: VecDeque<Option<LogId>>,
     held_for: Option<LocalBoxFuture<'static, ()>>,
 }
 
-/// An append that says nothing but what is committed, and until when it waits for one with entries.
+/// A delayed append that carries only the commit index, and its deadline.
 struct CommitNotice {
     request: AppendEntriesRequest<Types>,
     due: <Glommio as AsyncRuntime>::Sleep,
@@ -92,8 +90,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
             && self.held.len() < PEER_HELD_RESPONSES_MAX
     }
 
-    /// Whether the other side learns nothing from `request` but what is committed, and can wait for
-    /// that.
+    /// Whether `request` is a commit notice that the peer does not need immediately.
     fn can_delay(&self, request: &AppendEntriesRequest<Types>) -> bool {
         let is_notice = request.entries.is_empty() && self.sent_last == Some(request.prev_log_id);
         is_notice && !self.peer.peers.awaits_commits(self.to.id)
@@ -131,7 +128,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         in_sync.wait(condition, index, peers)
     }
 
-    /// Takes what is to be sent, as far as there is room.
+    /// Takes requests from the input while the pipeline has capacity.
     fn poll_input(&mut self, context: &mut Context<'_>) {
         loop {
             if let Some((_, gate)) = &mut self.deferred {
@@ -158,7 +155,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         }
     }
 
-    /// The first answer that was held and counts by now.
+    /// Releases the first held ack, once it counts.
     fn poll_held(&mut self, context: &mut Context<'_>) -> Poll<Option<LogId>> {
         let Some(first) = self.held.front().copied() else {
             return Poll::Pending;
@@ -176,7 +173,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
         Poll::Ready(first)
     }
 
-    /// Sends the word that was kept back, where nothing came that brings it.
+    /// Sends the delayed commit notice, if no append has replaced it.
     fn flush_commit_notice(&mut self) {
         if let Some(notice) = self.commit_notice.take() {
             self.send(notice.request);
@@ -184,7 +181,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<S> {
     }
 
     fn send(&mut self, request: AppendEntriesRequest<Types>) {
-        // What is committed by now is said here, too.
+        // This request carries the current commit index too.
         self.commit_notice = None;
         let sent = self.peer.acks.record_send();
         let previous = request.prev_log_id;
@@ -250,7 +247,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for Pipeline<
                     this.held.push_back(last);
                 }
                 other => {
-                    // What follows was made in the belief that this one would do.
+                    // All later requests assumed that this one would succeed.
                     this.input = None;
                     this.in_flight.clear();
                     this.commit_notice = None;

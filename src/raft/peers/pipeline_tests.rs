@@ -1,4 +1,4 @@
-//! When the word of a commit leaves by itself.
+//! When the pipeline delays or sends a commit notice.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use super::*;
 
 type Request = AppendEntriesRequest<Types>;
 
-/// Takes everything, and remembers it.
+/// A peer that accepts and records every append.
 #[derive(Default)]
 struct RecordingPeer {
     /// The last entry and the commit of each append.
@@ -45,7 +45,7 @@ fn id(index: u64) -> LogId {
     })
 }
 
-/// An append of the entry `last`, or of none behind it, that says what is committed.
+/// An append with commit index `committed`. It carries entry `last`, or is empty and follows it.
 fn request(last: u64, has_entry: bool, committed: u64) -> Request {
     let entry = Entry {
         log_id: id(last),
@@ -93,7 +93,7 @@ fn commit_notice_is_merged_into_the_next_append() {
         let (peers, requests, mut pipeline) = setup();
         requests.unbounded_send(request(5, true, 4)).unwrap();
         assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
-        // Entry 5 is committed, and said to be when the next one comes.
+        // The commit of entry 5 is sent with entry 6.
         requests.unbounded_send(request(5, false, 5)).unwrap();
         assert!(futures::poll!(pipeline.next()).is_pending());
         assert_eq!(peers.appends.borrow().len(), 1);
@@ -118,14 +118,14 @@ fn commit_notice_is_sent_if_no_append_follows() {
         assert!(started.elapsed() >= Duration::from_millis(PEER_COMMIT_DELAY_MS));
         assert_eq!(peers.appends.borrow()[1], (None, Some(5)));
 
-        // One that waits for it is told at once.
+        // A peer that awaits commits gets the notice immediately.
         peers.awaits.set(true);
         requests.unbounded_send(request(5, false, 5)).unwrap();
         let polled = futures::poll!(pipeline.next());
         assert!(matches!(polled, Poll::Ready(Some(Ok(Ok(_))))));
         peers.awaits.set(false);
 
-        // And whoever is left at the end.
+        // The end of the input flushes a delayed notice.
         requests.unbounded_send(request(5, false, 5)).unwrap();
         drop(requests);
         let polled = futures::poll!(pipeline.next());

@@ -1,18 +1,17 @@
 //! openraft's asynchronous runtime on a glommio executor.
 //!
-//! Everything that openraft spawns runs in the task queue of whoever started the group, on that
+//! Everything that openraft spawns runs in the task queue of the task that started the group, on that
 //! one executor. The channels are built on `Rc` and `Cell`: no atomics, no allocation for a send,
 //! no clock. `tokio::sync` would add atomics and locks to every write, each of which crosses several.
 //!
 //! - A spawned task is detached: glommio would cancel it together with its handle.
 //! - A panic inside a spawned task ends that task only and shows in its handle. glommio by itself
 //!   would unwind the executor's thread, and with it every shard and connection of that core.
-//! - openraft's clock is the core's own ([`CoreInstant`]): a node that was busy does not take its late
-//!   timers for the silence of others. What nodes promise each other goes by everybody's clock, and
-//!   is looked after in `group/`.
+//! - openraft uses the core's clock ([`CoreInstant`]), so a node that was busy does not mistake its overdue timers for
+//!   silent peers. Leases use real time, and are handled in `group/`.
 //! - No borrow of a channel's state is held while a waker, a destructor or a caller's code runs.
 //!
-//! Not done here: which task queue and which core. That is the starter's choice (`node/`).
+//! The caller (`node/`) chooses the core and the task queue.
 
 mod mpsc;
 mod mutex;
@@ -78,7 +77,7 @@ impl openraft::Instant for CoreInstant {
 }
 
 impl Glommio {
-    /// A future that may take until `deadline`.
+    /// Runs `future` with a real-time `deadline`.
     pub(super) fn with_deadline<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
         Timeout::new(deadline.saturating_duration_since(Instant::now()), future)
     }
@@ -133,7 +132,7 @@ impl AsyncRuntime for Glommio {
         rand::rng()
     }
 
-    /// An executor of its own for a test. `threads` is ignored: there is one.
+    /// Creates a single-threaded executor for a test. `threads` is ignored.
     ///
     /// # Panics
     /// If the kernel does not grant an io_uring.

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use openraft_rt::{SendError, TryRecvError};
 
-/// The kind of channel, as openraft names it.
+/// The marker type that implements openraft's MPSC channel trait.
 pub(in crate::raft) struct Mpsc;
 
 struct Channel<T> {
@@ -181,8 +181,8 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.closed.set(true);
         self.0.receiver_waits.set(false);
-        // A waker keeps its task's memory, a value may hold the other end of this channel: both
-        // go now, and outside of the borrows.
+        // Drop both now, outside the borrows: a waker keeps its task alive, and a value may hold a sender of this
+        // channel.
         let _waker = self.0.receiver.take();
         let _values = self.0.queue.take();
         self.0.wake_senders();

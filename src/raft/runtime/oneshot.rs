@@ -7,14 +7,14 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The kind of channel, as openraft names it.
+/// The marker type that implements openraft's oneshot channel trait.
 pub(in crate::raft) struct Oneshot;
 
 enum Slot<T> {
-    /// No value yet; the receiver, if it waits.
+    /// No value yet. Holds the receiver's waker, if it is waiting.
     Empty(Option<Waker>),
     Full(T),
-    /// One side is gone, or the value was taken.
+    /// One side was dropped, or the value was taken.
     Closed,
 }
 
@@ -22,7 +22,7 @@ pub(in crate::raft) struct Sender<T>(Rc<RefCell<Slot<T>>>);
 
 pub(in crate::raft) struct Receiver<T>(Rc<RefCell<Slot<T>>>);
 
-/// The sender went away without a value.
+/// The sender was dropped without sending.
 #[derive(Debug)]
 pub(in crate::raft) struct Closed;
 

@@ -10,8 +10,7 @@ use crate::rt;
 
 use super::JoinError;
 
-/// The simulation that the calling task runs in, as openraft sees it. It bears the name of what it
-/// stands in for.
+/// openraft's runtime in a simulation. It has the same name as the type that it replaces.
 #[derive(Debug)]
 pub(in crate::raft) struct Glommio;
 
@@ -20,7 +19,7 @@ impl Glommio {
         Glommio
     }
 
-    /// Futures that need no task beside them.
+    /// Blocks on `future`, which must not depend on other tasks.
     pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
         crate::sync::block_on(future)
     }
@@ -38,19 +37,19 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Starts a task that does not panic.
+/// Spawns a task. The future must catch its own panics.
 pub(super) fn spawn<T: 'static>(
     future: impl Future<Output = Result<T, JoinError>> + 'static,
 ) -> JoinHandle<T> {
     let (sender, receiver) = oneshot::channel();
     rt::spawn(async move {
-        // Nobody may wait for it.
+        // The handle may have been dropped.
         let _ = sender.send(future.await);
     });
     JoinHandle(receiver)
 }
 
-/// Gives way to other tasks.
+/// Yields to other tasks.
 pub(in crate::raft) async fn yield_if_needed() {
     rt::yield_now().await;
 }

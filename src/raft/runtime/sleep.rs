@@ -1,4 +1,4 @@
-//! Sleeping.
+//! openraft's sleep future, which avoids timers for very short durations.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::rt::timer;
 
-/// Shorter sleeps than this give way to the other tasks until their time is up.
+/// Sleeps shorter than this yield to other tasks in a loop instead of using a timer.
 ///
-/// openraft sleeps for up to a microsecond between two completed writes. As a timer that would be a
-/// sleep of the core, and the group would wait for it.
+/// openraft sleeps for up to a microsecond between two completed writes. A timer would put the core to sleep and delay
+/// the group.
 const SHORT: Duration = Duration::from_micros(50);
 
 /// Resolves once its duration has passed since it was made.

@@ -46,14 +46,14 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Starts a task that does not panic.
+/// Spawns a task. The future must catch its own panics.
 pub(super) fn spawn<T: 'static>(
     future: impl Future<Output = Result<T, JoinError>> + 'static,
 ) -> JoinHandle<T> {
     JoinHandle(executor::spawn_joinable(future))
 }
 
-/// Gives way to other tasks of this executor if it is time to.
+/// Yields to other tasks if this one has used its time slice.
 pub(in crate::raft) async fn yield_if_needed() {
     executor::yield_if_needed().await;
 }

@@ -1,4 +1,4 @@
-//! The runtime against openraft's suite, and what that suite does not ask.
+//! Runs openraft's runtime test suite, and tests panic isolation.
 
 use openraft::AsyncRuntime;
 use openraft_rt::testing::Suite;

@@ -1,4 +1,4 @@
-//! Deadlines.
+//! Timeouts for openraft's runtime.
 
 use std::fmt;
 use std::future::Future;
@@ -24,8 +24,7 @@ impl fmt::Display for Elapsed {
 }
 
 pin_project! {
-    /// A future, or [`Elapsed`] where it takes longer than it may. The future goes first: one
-    /// that is ready when its time is up counts as in time.
+    /// A future with a timeout. The future is polled first, so one that is ready at the deadline succeeds.
     pub(in crate::raft) struct Timeout<F> {
         #[pin]
         future: F,

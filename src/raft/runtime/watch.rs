@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 
 use openraft_rt::watch::{RecvError, SendError};
 
-/// The kind of channel, as openraft names it.
+/// The marker type that implements openraft's watch channel trait.
 pub(in crate::raft) struct Watch;
 
 struct Shared<T> {

@@ -1,4 +1,4 @@
-//! An applier that keeps what it was given, with checkpoints in memory.
+//! An applier that records its calls, with in-memory checkpoints.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -12,7 +12,7 @@ use crate::error::Unavailable;
 use crate::log::Position;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 
-/// What an applier was told.
+/// A call that the applier received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     Applied(u64, Option<u64>, Bytes),
@@ -20,7 +20,7 @@ pub enum Event {
     Failed(u64, Unavailable),
 }
 
-/// The state is the list of payloads applied. `restart` gives what a crash leaves: the checkpoint.
+/// An applier whose state is the list of applied payloads. Only its checkpoint survives `restart`.
 #[derive(Default)]
 pub struct TestApplier {
     pub events: RefCell<Vec<Event>>,
@@ -28,9 +28,9 @@ pub struct TestApplier {
     last: Cell<Option<Position>>,
     membership: RefCell<Bytes>,
     checkpoint: RefCell<Option<(CheckpointMeta, Vec<Bytes>)>>,
-    /// Panics at the payload of this content.
+    /// Applying this payload panics.
     pub poison_pill: RefCell<Option<Bytes>>,
-    /// Accepts holes between positions: openraft's suite applies what it likes.
+    /// Allows gaps between positions, which openraft's suite produces.
     pub holes_allowed: Cell<bool>,
     /// The last entry is a part of a proposal.
     is_partial: Cell<bool>,

@@ -1,4 +1,4 @@
-//! A member whose applier takes nothing.
+//! Back-pressure from a stalled applier.
 
 use std::cell::Cell;
 use std::io;
@@ -98,7 +98,7 @@ fn a_follower_under_back_pressure_acknowledges_and_votes() {
         }
         let queued = follower.state().committed_index.unwrap();
         assert!(queued < APPLY_LAG_ENTRIES_MAX + 100, "{queued}");
-        // Heartbeats alone bring the rest.
+        // Heartbeats alone deliver the remaining commit index.
         stalled.is_stalled.set(false);
         until(|| (stalled.applied.get() == ENTRIES).then_some(())).await;
         stalled.is_stalled.set(true);

@@ -35,7 +35,7 @@ fn elects_commits_and_fails_over() {
         };
         assert_eq!(follower.group.read_index().await, Err(not_leader));
 
-        // What the old leader takes after the cut is nobody's: it must not be acknowledged.
+        // A proposal that the isolated leader accepts must not be acknowledged.
         cluster.lan.isolate(old.id);
         old.group
             .propose(999, Bytes::from_static(b"lost"), true)

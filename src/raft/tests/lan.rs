@@ -1,5 +1,5 @@
-//! A network between the groups of one executor, that can be cut, slowed and made lossy, one way
-//! or both.
+//! An in-process network between the groups of one executor. Each direction of a link can be cut, delayed or made
+//! lossy.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -21,30 +21,29 @@ use crate::raft::runtime::Glommio;
 use crate::raft::types::{Types, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
 
-/// The way from one node to another. What is lost is noticed after a while, as by a deadline.
+/// The faults of a one-way link. A lost message fails after a short delay, like a timeout.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LinkFaults {
     pub is_cut: bool,
     pub delay: Duration,
-    /// How many of a hundred messages are lost.
     pub loss_percent: u8,
-    /// Answers wait, as in a connection that nothing gets through, and come when it is over.
+    /// Responses are held, as on a stalled connection, until this is cleared.
     pub holds_responses: bool,
 }
 
-/// A kind of message on its way from one node to another.
+/// Sender, receiver and message kind. Messages with the same key stay in order.
 type FlowKey = (u64, u64, &'static str);
 
-/// All nodes, and the ways between them. A node is reached by its address.
+/// All nodes, by address, and the links between them.
 #[derive(Default)]
 pub struct Lan {
     nodes: RefCell<HashMap<String, (u64, Group)>>,
     links: RefCell<HashMap<(u64, u64), LinkFaults>>,
-    /// The end of the last message of each kind on each way: messages of a kind keep their order.
+    /// Signals the delivery of each flow's last message, which the next one waits for.
     flows: RefCell<HashMap<FlowKey, oneshot::Receiver<()>>>,
     /// Requests that reached their node, by the kind's name.
     served: RefCell<HashMap<&'static str, u64>>,
-    /// Answers that are held look again when theirs is dropped.
+    /// Dropping these wakes the held responses, which then check their link again.
     held: RefCell<Vec<oneshot::Sender<()>>>,
     /// State of the generator that decides what is lost.
     rng: Cell<u64>,
@@ -72,13 +71,13 @@ impl Lan {
         nodes.insert(address.into(), (id, group.clone()));
     }
 
-    /// Changes the way from `from` to `to`.
+    /// Sets the faults of the link from `from` to `to`.
     pub fn set(&self, from: u64, to: u64, link: LinkFaults) {
         self.links.borrow_mut().insert((from, to), link);
         self.held.take();
     }
 
-    /// Lets answers from `from` to `to` wait until another word on that way.
+    /// Holds responses from `from` to `to` until that link is reset.
     pub fn hold_responses(&self, from: u64, to: u64) {
         let holds_responses = true;
         self.set(
@@ -103,7 +102,7 @@ impl Lan {
         );
     }
 
-    /// Cuts all ways between one side and the other.
+    /// Cuts all links between the two sides.
     pub fn partition(&self, one: &[u64], other: &[u64]) {
         for a in one {
             for b in other {
@@ -113,7 +112,7 @@ impl Lan {
         }
     }
 
-    /// Cuts `id` off from everybody.
+    /// Cuts all links of `id`.
     pub fn isolate(&self, id: u64) {
         let others: Vec<u64> = self
             .ids()
@@ -123,12 +122,12 @@ impl Lan {
         self.partition(&[id], &others);
     }
 
-    /// Cuts `id` off as soon as a message of `kind` is sent to it.
+    /// Isolates `id` as soon as a message of `kind` is sent to it.
     pub fn isolate_before(&self, kind: &'static str, id: u64) {
         self.pending_cut.set(Some((kind, id)));
     }
 
-    /// Heals all ways of `id`.
+    /// Heals all links of `id`.
     pub fn heal(&self, id: u64) {
         self.links
             .borrow_mut()
@@ -167,12 +166,12 @@ impl Lan {
         while self.link(from, to).holds_responses {
             let (held, released) = oneshot::channel();
             self.held.borrow_mut().push(held);
-            // It is dropped, never sent.
+            // The sender signals by being dropped.
             let _ = released.await;
         }
     }
 
-    /// Takes a message from one node to another, behind those of its kind before it.
+    /// Delivers a message, after the earlier ones of its flow.
     async fn deliver(&self, from: u64, to: u64, kind: &'static str) -> io::Result<()> {
         if self.pending_cut.get() == Some((kind, to)) {
             self.pending_cut.take();
@@ -185,7 +184,7 @@ impl Lan {
             Glommio::sleep(link.delay).await;
         }
         if let Some(before) = before {
-            // Its sender is dropped, there as here.
+            // The sender signals by being dropped.
             let _ = before.await;
         }
         drop(ended);
@@ -218,8 +217,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Both ways have to be open: where only the way back is cut, the request is served and its
-    /// answer lost. It is on its way at once, like those before it.
+    /// Sends a request. If only the return link is cut, the request is served and its response is lost.
     fn call<T, E, F>(
         &self,
         kind: &'static str,
@@ -232,7 +230,7 @@ impl Port {
         F: Future<Output = Result<T, E>> + 'static,
     {
         let (lan, from, to) = (self.lan.clone(), self.id, to.clone());
-        // It leaves at once, whether or not anybody looks for the answer.
+        // Spawned, so that the request is sent even if the response is never polled.
         let called = Glommio::spawn(async move {
             let node = lan.nodes.borrow().get(&to.address).cloned();
             let reached = node.filter(|(id, _)| *id == to.id);

@@ -24,7 +24,7 @@ impl PeerHandler for NoCalls {
     }
 }
 
-/// What survives a node's restarts, and what runs now.
+/// A test node: its persistent state, and its group and transport while it runs.
 struct Node {
     id: u64,
     log: Rc<MemoryLog>,
@@ -123,7 +123,7 @@ impl Cluster {
         self.transport(id).counters()
     }
 
-    /// It leads, and a quorum has heard it: one newly elected refuses writes until then.
+    /// Whether `id` leads with a quorum. A new leader rejects writes until a quorum has acknowledged it.
     fn accepts_writes(&self, id: u64) -> bool {
         let status = self.group(id).status();
         status.leads && status.has_quorum
@@ -134,7 +134,7 @@ impl Cluster {
             let running = self.nodes.iter().filter(|node| node.running.is_some());
             running.map(|node| node.id).find(|id| {
                 let status = self.group(*id).status();
-                // Newly elected, it refuses writes until a quorum has heard it.
+                // A new leader rejects writes until a quorum has acknowledged it.
                 status.leads && status.has_quorum
             })
         })
@@ -198,7 +198,7 @@ fn elects_commits_and_fails_over() {
         let old = cluster.leader().await;
         cluster.propose(old, payloads(300, 100)).await;
         cluster.propose(old, payloads(18, 500_000)).await;
-        // In several entries, between others.
+        // Each of these payloads spans several entries.
         cluster.propose(old, payloads(2, 5_000_000)).await;
         cluster.wait_converged(320).await;
         cluster
@@ -251,8 +251,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
         cluster.propose(leader, payloads(5, 10)).await;
         cluster.wait_converged(5).await;
         let term = cluster.group(leader).state().term;
-        // Neither follower's disk answers; entries pile up in front of them, far more than may be
-        // in flight, for many times what an election waits.
+        // Stall both followers' disks for several election timeouts, with far more entries than may be in flight.
         for node in cluster.nodes.iter().filter(|node| node.id != leader) {
             node.log.stall();
         }
@@ -270,7 +269,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
                 assert_eq!(cluster.group(id).state().term, term, "an election");
             }
             assert!(cluster.group(leader).is_leader());
-            // A quorum is asked by heartbeats, which do not wait for any disk.
+            // Read rounds use heartbeats, which do not wait for any disk.
             let round = cluster
                 .group(leader)
                 .raft
@@ -288,7 +287,7 @@ fn heartbeats_bypass_an_entry_backlog_and_stalled_disks() {
     });
 }
 
-/// All timers are due then, of followers and leader alike, and nothing was heard.
+/// After the stall, all timers of the leader and followers are overdue, and no message has arrived.
 #[test]
 fn a_stalled_core_triggers_no_election() {
     run_test(async {
@@ -308,10 +307,10 @@ fn a_stalled_core_triggers_no_election() {
     });
 }
 
-/// Passes bytes between a leader and one follower, and breaks the connections that it is told to.
+/// A TCP proxy between a leader and one follower, which can break a connection.
 struct Proxy {
     forwarded_bytes: Cell<u64>,
-    /// Connections that carried more than this are broken, once.
+    /// The first connection to carry more than this is broken.
     break_at_bytes: Cell<u64>,
     broken: Cell<u64>,
 }
@@ -375,7 +374,7 @@ fn a_checkpoint_transfer_resumes_after_a_broken_connection() {
         let purged = || cluster.group(leader).state().purged_index;
         until(|| (purged() == Some(index)).then_some(())).await;
 
-        // The node comes back at another port; at its known one there is a proxy.
+        // Restart the node on another port, with the proxy at its old one.
         let known = cluster.members[lagging as usize - 1].address.clone();
         let (_, known_port) = known.split_once('@').expect("a port");
         let known_port: u16 = known_port.parse().expect("a port");

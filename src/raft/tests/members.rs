@@ -43,7 +43,7 @@ fn one_node_grows_to_three_and_shrinks_to_one() {
         cluster.wait_converged(&payloads(0..30)).await;
         until(|| (cluster.node(3).group.state().role == Role::Follower).then_some(())).await;
 
-        // The others can go on without the first.
+        // The others continue without the first node.
         cluster.lan.isolate(1);
         let next = cluster.leader(|id| id != 1).await;
         propose(next, 30..35).await;
@@ -218,7 +218,7 @@ fn removing_the_leader_transfers_leadership_first() {
         assert_ne!(leader, old.id);
         assert_eq!(address, member(leader).address);
         let new = cluster.leader(|id| id == leader).await;
-        // The others have the change long before it does.
+        // Delay the old leader, so that it receives the change long after the others.
         let delay = LEASE / 8;
         let slow = LinkFaults {
             delay,
@@ -228,7 +228,7 @@ fn removing_the_leader_transfers_leadership_first() {
         new.group.remove(old.id).await.expect("removed");
         assert!(!member_ids(new).contains(&old.id));
         propose(new, 10..20).await;
-        // It has heard that it has no vote, and does not stand for election.
+        // The old leader has learned of its demotion, and does not campaign.
         assert_eq!(old.group.state().role, Role::Learner);
         let term = new.group.state().term;
         Glommio::sleep(LEASE * 4).await;
@@ -251,14 +251,14 @@ fn a_node_removed_while_isolated_does_not_disrupt_the_group() {
         let term = leader.group.state().term;
         Glommio::sleep(LEASE * 3).await;
         cluster.lan.heal(removed.id);
-        // It believes that it is a voter, and asks.
+        // The removed node still considers itself a voter, and requests pre-votes.
         let pre_votes = cluster.lan.served("pre-vote");
         until(|| (cluster.lan.served("pre-vote") > pre_votes + 2).then_some(())).await;
         propose(leader, 20..30).await;
         assert!(leader.group.is_leader());
         assert_eq!(leader.group.state().term, term);
 
-        // Nor where its former peers look for a leader themselves.
+        // It does not win while the others change leaders either.
         leader.group.transfer(None).await.expect("handed over");
         let next = cluster
             .leader(|id| id != leader.id && id != removed.id)
@@ -297,7 +297,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
         propose(near, 50..60).await;
         cluster.wait_converged(&payloads(0..60)).await;
 
-        // To a named one, while writes come in: each is either refused or comes out.
+        // Transfer to a named node under writes. Each write is rejected or applied, never uncertain.
         let delay = LEASE / 40;
         let slow = LinkFaults {
             delay,
@@ -334,7 +334,7 @@ fn leadership_goes_to_the_most_caught_up_voter_and_loses_nothing() {
     });
 }
 
-/// Who has just started votes for nobody for a while, not for itself either.
+/// A restarted node does not vote for a while, not even for itself.
 #[test]
 fn a_transfer_waits_until_a_successor_may_vote() {
     Glommio::run(async {
@@ -366,7 +366,7 @@ fn a_transfer_to_an_unreachable_voter_leaves_the_leader_leading() {
             "{refused:?}"
         );
         propose(leader, 0..5).await;
-        // With it away, taking the other's vote would leave a quorum that cannot be reached.
+        // With one voter isolated, demoting the other would leave no reachable quorum.
         let other = cluster.others(leader.id)[1];
         let refused = leader.group.demote(other.id).await;
         assert!(

@@ -18,9 +18,9 @@ use crate::raft::VoteStore;
 pub struct MemoryLog {
     records: RefCell<VecDeque<Record>>,
     purged: Cell<Option<Position>>,
-    /// What every write fails with from now on.
+    /// The error that every write fails with, if set.
     failure: RefCell<Option<String>>,
-    /// Panics in the next write: what a bug in openraft's core would look like.
+    /// Makes the next append panic, like a bug in openraft's core.
     pub panics_on_append: Cell<bool>,
     /// Completions held back while the disk "stalls".
     stalled: RefCell<Option<Vec<Done>>>,
@@ -52,7 +52,7 @@ impl MemoryLog {
         }
     }
 
-    /// What a machine crash leaves where nothing behind `index` was synced.
+    /// Simulates a machine crash in which nothing after `index` was synced.
     pub fn lose_after(&self, index: u64) {
         self.records
             .borrow_mut()

@@ -1,7 +1,7 @@
-//! A group over logs, votes and appliers that live in memory.
+//! Tests of groups with in-memory logs, vote stores and appliers.
 //!
-//! `memory` and `applier` are the parts, `lan` a network between groups of one executor that can
-//! be cut, `nodes` several of them on it; the other files are the tests.
+//! The fixtures are `memory`, `applier`, `lan` (an in-process network with fault injection) and `nodes` (a cluster on
+//! that network). The other files are tests.
 
 mod applier;
 mod back_pressure;

@@ -1,7 +1,7 @@
 //! A seeded run of everything that can happen to a group at once: partitions, loss, restarts, lost
 //! tails of logs, changes of membership and of leadership, under writes from all sides.
 //!
-//! Time is the machine's, so a seed gives the same plan and not the same run. More of them:
+//! Time is real, so a seed reproduces the plan but not the exact run. To run more seeds:
 //! `NEMESIS_SEEDS=100..200 cargo test --lib nemesis`
 
 use std::cell::Cell;
@@ -19,7 +19,7 @@ use super::{Event, TestApplier};
 use crate::error::Unavailable;
 use crate::raft::runtime::Glommio;
 
-/// Founders, and nodes that come and go as members.
+/// The remaining nodes start outside the group, and are added during the run.
 const INITIAL_VOTERS: u64 = 3;
 const NODES: u64 = 5;
 const STEPS: u64 = 60;
@@ -27,7 +27,7 @@ const STEPS: u64 = 60;
 struct Nemesis {
     cluster: Cluster,
     rng: Cell<u64>,
-    /// What the appliers of former lives were told.
+    /// The appliers from before each restart.
     past: Vec<Rc<TestApplier>>,
     /// A node that has lost entries and has not caught up yet.
     lossy: Option<u64>,
@@ -98,7 +98,7 @@ impl Nemesis {
         }
     }
 
-    /// Begins a change on whoever leads, and lets it go on by itself.
+    /// Starts a membership change or transfer on the current leader, in the background.
     async fn change(&self, id: u64) {
         let leading = |node: &&super::nodes::Node| node.group.is_leader();
         let Some(leader) = self.cluster.nodes.iter().find(leading) else {
@@ -116,7 +116,7 @@ impl Nemesis {
                     group.promote_within(id, LEASE * 2).await
                 }
             };
-            // Whatever comes of it must be safe.
+            // Any result is acceptable; only safety is checked.
             changed.ok();
         }));
     }
@@ -159,7 +159,7 @@ impl Nemesis {
         }
     }
 
-    /// Lets the node that lost entries vote once it has what a leader has had since.
+    /// Lets the node that lost entries vote again, once it has caught up with a leader.
     async fn readmit(&mut self) {
         let Some(lossy) = self.lossy else {
             return;
@@ -183,7 +183,7 @@ impl Nemesis {
         }
     }
 
-    /// Where no leader is left to catch up with: asks all voters how far their logs go.
+    /// Sets the vote floor from all voters' log ends, for when there is no leader to catch up with.
     fn readmit_by_all(&self) {
         let Some(lossy) = self.lossy.map(|id| self.cluster.node(id)) else {
             return;
@@ -197,7 +197,7 @@ impl Nemesis {
         }
     }
 
-    /// What each proposal came to, by tag, over all lives of all nodes.
+    /// The outcome of each proposal by tag, across all nodes and restarts.
     fn outcomes(&self) -> HashMap<u64, Event> {
         let mut outcomes = HashMap::new();
         let now = self.cluster.nodes.iter().map(|node| &node.applier);

@@ -16,7 +16,7 @@ use crate::raft::{Group, GroupOptions, Member};
 /// The longest election timeout of the members here.
 pub const LEASE: Duration = Duration::from_millis(300);
 
-/// One node: what survives its restarts, and what runs now.
+/// A test node: its persistent state and its running group.
 pub struct Node {
     pub id: u64,
     pub log: Rc<MemoryLog>,
@@ -34,7 +34,7 @@ impl Node {
         })
     }
 
-    /// Proposes and waits for the end of it.
+    /// Proposes `tag` and waits for its outcome.
     pub async fn outcome(&self, tag: u64) -> Result<u64, Unavailable> {
         let payload = Bytes::from(format!("entry {tag}"));
         self.group.propose(tag, payload, true)?;
@@ -55,7 +55,7 @@ pub fn member(id: u64) -> Member {
     Member::new(id, format!("node-{id}"))
 }
 
-/// Fast times, so that tests are; the first voters are 1 to `voters`.
+/// Options with short timeouts. The initial voters are 1 to `voters`.
 fn options(id: u64, voters: u64) -> GroupOptions {
     GroupOptions {
         heartbeat_ms: 30,
@@ -65,7 +65,7 @@ fn options(id: u64, voters: u64) -> GroupOptions {
     }
 }
 
-/// `options` with timers that no test waits for.
+/// `options` with timeouts so long that they never fire in a test.
 pub fn without_timeouts(options: GroupOptions) -> GroupOptions {
     GroupOptions {
         heartbeat_ms: 1_000_000,
@@ -103,7 +103,7 @@ impl Cluster {
         cluster
     }
 
-    /// These voters, witnesses among them.
+    /// A cluster of these voters, which may include witnesses.
     pub async fn of_members(members: &[Member]) -> Self {
         let mut cluster = Self::of(0).await;
         for member in members {
@@ -158,7 +158,7 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.id != id).collect()
     }
 
-    /// Waits for a leader among the nodes of which `eligible` holds.
+    /// Waits for a leader among the `eligible` nodes.
     pub async fn leader(&self, eligible: impl Fn(u64) -> bool) -> &Node {
         until(|| {
             self.nodes
@@ -219,7 +219,7 @@ pub fn payloads(numbers: Range<u64>) -> Vec<Bytes> {
         .collect()
 }
 
-/// Proposes on a leader, a new one perhaps: it takes nothing before a quorum has answered it.
+/// Proposes on a leader and waits for the apply. First waits for a quorum, which a new leader needs.
 pub async fn propose(node: &Node, numbers: Range<u64>) {
     until(|| node.group.has_quorum().then_some(())).await;
     let last = numbers.end - 1;

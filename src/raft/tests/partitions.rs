@@ -1,4 +1,4 @@
-//! What becomes of proposals, reads and leaders where the network is in parts.
+//! Proposals, reads and leadership under network partitions.
 
 use std::time::{Duration, Instant};
 
@@ -25,14 +25,14 @@ fn a_proposal_of_a_deposed_leader_is_uncertain_until_it_is_discarded() {
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
         cluster.lan.isolate(old.id);
-        // Taken while the lease lasts: in this log only, and nobody can say yet.
+        // Accepted during the lease: the entry is only in this log, and its outcome is open.
         old.group
             .propose(900, Bytes::from_static(b"lost"), true)
             .expect("it still leads");
         let new = cluster.leader(|id| id != old.id).await;
         propose(new, 10..20).await;
         assert_eq!(old.final_event(900), None);
-        // Once its lease has run out it takes nothing more, and says so at once.
+        // After its lease expires, the old leader rejects proposals immediately.
         until(|| (!old.group.has_quorum()).then_some(())).await;
         assert_eq!(old.outcome(901).await, Err(Unavailable::NoLeader));
 
@@ -55,8 +55,7 @@ fn a_deposed_leaders_proposal_is_applied_if_the_next_leader_commits_it() {
         let cluster = Cluster::start().await;
         let old = cluster.leader(|_| true).await;
         propose(old, 0..10).await;
-        // Nothing comes back from the followers: they take the entry, and their leader does not
-        // hear that they have.
+        // Cut the return links: the followers get the entry, but the leader gets no acks.
         let others = cluster.others(old.id);
         for other in &others {
             cluster.lan.cut_link(other.id, old.id);
@@ -90,13 +89,13 @@ fn an_isolated_leader_detects_quorum_loss_and_rejects_reads() {
         assert_eq!(old.group.last_contact_ms(), Some(0));
         let other = cluster.others(old.id)[0];
         until(|| has_leader_contact(&other.group)).await;
-        // A quorum has answered something that was sent after `started`.
+        // Wait until a quorum has acknowledged a request sent after `started`.
         let started = Instant::now();
         let is_renewed = |progress: &MemberProgress| progress.last_acked > Some(started);
         until(|| old.group.progress()?.into_iter().find(is_renewed)).await;
 
         cluster.lan.isolate(old.id);
-        // A lease read may still be answered, for as long as nobody else can lead.
+        // A lease read may still succeed while no other node can be leader.
         let leased = old.group.read_lease().await;
         assert!(leased.ok() == old.group.applied_index() || started.elapsed() > LEASE / 2);
         assert_eq!(old.group.read_index().await, Err(Unavailable::NoLeader));
@@ -225,7 +224,7 @@ fn a_partition_between_leader_and_one_follower_causes_no_election() {
             next += 1;
             Glommio::sleep(LEASE / 10).await;
         }
-        // The bridge hears its leader, and gives the one that does not no pre-vote.
+        // The connected follower has a live leader, so it denies the other's pre-vote.
         assert_eq!(leader.group.state().term, term);
         cluster.lan.heal_all();
         cluster.wait_converged(&payloads(0..next)).await;

@@ -1,4 +1,4 @@
-//! Reads by rounds, where an old answer comes late.
+//! Read index rounds, including when an old response arrives late.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +11,14 @@ use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
 use crate::raft::{CurrentVote, MemberProgress};
 
-/// A leader whose disk holds an entry back that both others have; one has said so, the other's
-/// answer is on its way for long.
+/// A leader whose disk stalls on an entry that both followers have. `acked` has acknowledged it, and the ack of `late`
+/// is held in the network.
 struct Scenario {
     cluster: Cluster,
     leader: u64,
     acked: u64,
     late: u64,
-    /// The entry that the disk holds back.
+    /// The index of the stalled entry.
     index: u64,
 }
 
@@ -32,7 +32,7 @@ impl Scenario {
         };
         propose(leader, 0..5).await;
         cluster.wait_converged(&payloads(0..5)).await;
-        // It goes on voting, and never campaigns.
+        // This node keeps voting, but never campaigns.
         late.group.prepare_shutdown().await;
         cluster.lan.hold_responses(late.id, leader.id);
         leader.log.stall();
@@ -57,17 +57,16 @@ impl Scenario {
         }
     }
 
-    /// Asks the leader for a read index. What comes of it is there later.
+    /// Starts a read index request on the leader, and returns a future for its result.
     async fn start_read(&self) -> impl Future<Output = Result<u64, Unavailable>> {
         let leader = self.cluster.node(self.leader).group.clone();
         let read = Glommio::spawn(async move { leader.read_index().await });
-        // The round has begun.
+        // Let the round start.
         Glommio::sleep(Duration::from_millis(5)).await;
         async { read.await.expect("no panic") }
     }
 
-    /// The leader's disk comes to an end with the entry, which completes its commit: the others are
-    /// told. Only then the late answer comes.
+    /// Resumes the leader's disk, which commits the entry and sends commit notices. Then releases the late ack.
     async fn commit_then_release_ack(&self) {
         let leader = self.cluster.node(self.leader);
         leader.log.resume();
@@ -90,7 +89,7 @@ fn an_ack_from_before_a_new_election_confirms_no_read() {
 
         let read = scenario.start_read().await;
         scenario.commit_then_release_ack().await;
-        // What has been acknowledged elsewhere is not in this node's log.
+        // The old leader lacks a write that the new one has acknowledged.
         assert_eq!(read.await, Err(Unavailable::NoLeader));
         cluster.lan.heal_all();
         cluster.wait_converged(&payloads(0..7)).await;
@@ -123,8 +122,8 @@ fn a_read_waits_for_an_ack_from_its_own_round() {
     });
 }
 
-/// A read of a group of three costs one question to one voter; none where the node that reads has said
-/// whom it follows. Neither counts where that is somebody else.
+/// In a group of three, a read queries one voter, or none if the reading follower sends its vote. That vote is ignored
+/// if it is outdated or not from another voter.
 #[test]
 fn a_read_queries_only_as_many_voters_as_needed() {
     Glommio::run(async {
@@ -154,7 +153,7 @@ fn a_read_queries_only_as_many_voters_as_needed() {
     });
 }
 
-/// What a round asks: nobody says that it follows a leader once it has voted for another one.
+/// A voter stops confirming a leader once it has voted for another.
 #[test]
 fn a_voter_follows_one_leader_at_a_time() {
     Glommio::run(async {
@@ -184,7 +183,7 @@ fn a_voter_follows_one_leader_at_a_time() {
         let new_vote = new.group.current_vote().expect("it leads");
         assert_eq!((followers(old_vote), followers(new_vote)), (0, 2));
         cluster.lan.heal_all();
-        // What has been acknowledged elsewhere may be missing here.
+        // The old leader may lack writes that the new one has acknowledged.
         assert!(old.group.read_index().await.is_err());
         cluster.wait_converged(&payloads(0..4)).await;
         cluster.stop().await;

@@ -1,4 +1,4 @@
-//! The log behind a checkpoint, and what a group that stops still holds.
+//! Log retention after a checkpoint, and that background tasks do not keep a stopped group alive.
 
 use std::rc::Rc;
 
@@ -10,10 +10,10 @@ use super::{MemoryLog, MemoryVotes, TestApplier};
 use crate::raft::GroupOptions;
 use crate::raft::runtime::Glommio;
 
-/// So long that [`until`] does not wait for a group that waits for it.
+/// Longer than the timeout of [`until`], so that a task that sleeps for a lease fails the test.
 const LEASE_MS: u64 = 60_000;
 
-/// Starts a voter of `voters`, over what lies in `log` and `votes`.
+/// Starts node `id` of `voters` initial voters, from `log` and `votes`.
 async fn start(
     lan: &Rc<Lan>,
     (id, voters): (u64, u64),
@@ -34,14 +34,14 @@ async fn start(
     }
 }
 
-/// Stops the nodes and waits until nothing holds what their logs were applied to.
+/// Stops the nodes, and waits until all references to their appliers are dropped.
 async fn stop_and_check_freed(lan: Rc<Lan>, nodes: Vec<Node>) {
     let appliers: Vec<_> = nodes.iter().map(|node| node.applier.clone()).collect();
     let ended = Glommio::spawn(async move {
         for node in &nodes {
             node.group.stop().await;
         }
-        // It knows the groups, and they know it.
+        // The network and the groups reference each other.
         drop((lan, nodes));
     });
     let is_free = |applier: &Rc<TestApplier>| Rc::strong_count(applier) == 1;

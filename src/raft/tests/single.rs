@@ -56,7 +56,7 @@ async fn propose(group: &Group, tags: std::ops::Range<u64>) {
     drain(group).await;
 }
 
-/// Waits until everything proposed so far has met its end and shows in the group's state.
+/// Waits until all earlier proposals have finished, and the group's metrics show it.
 async fn drain(group: &Group) {
     if let Ok(blank) = group.raft.write_blank().await {
         let index = Some(blank.log_id.index);
@@ -279,7 +279,7 @@ fn a_panic_in_the_core_poisons_and_spares_the_executor() {
         propose(&group, 2..3).await;
         let lost = Event::Failed(2, Unavailable::Uncertain);
         assert!(applier.events().contains(&lost));
-        // Seen without anybody proposing anything.
+        // The failure is detected without a further proposal.
         Glommio::sleep(std::time::Duration::from_millis(5)).await;
         assert!(group.failure().is_some());
         assert_eq!(group.state().role, Role::Down);

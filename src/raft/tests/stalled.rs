@@ -1,4 +1,4 @@
-//! What a member answers while its appends wait for the disk. The test plays its leader.
+//! A member's responses while its appends wait for the disk. The test acts as its leader.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ fn heartbeat(term: u64, leader: u64) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// A member that has applied entries 0 and 1 of node 1 and not written them, with its pending answer.
+/// A member that has applied entries 0 and 1 of node 1 and not written them, with its pending response.
 async fn stalled(is_witness: bool) -> (Group, Rc<MemoryLog>, impl Future<Output = bool>) {
     let options = GroupOptions {
         is_witness,

@@ -1,4 +1,4 @@
-//! Who may vote, and what a restart may not forget.
+//! Voting restrictions after restarts and lost log entries.
 
 use std::time::Instant;
 
@@ -17,13 +17,13 @@ fn a_non_voting_node_replicates_but_grants_no_vote() {
         non_voting.group.may_vote(false);
         assert!(!non_voting.group.is_voting());
         assert!(!non_voting.group.state().is_voting);
-        // It counts for what is committed.
+        // Its acks still count toward commits.
         cluster.lan.isolate(other.id);
         propose(leader, 10..20).await;
         cluster.lan.heal(other.id);
         cluster.wait_converged(&payloads(0..20)).await;
 
-        // Without the leader it takes both of the others, and one does not.
+        // Without the leader, an election needs both other nodes, and one does not vote.
         cluster.lan.isolate(leader.id);
         let votes = cluster.lan.served("vote");
         Glommio::sleep(LEASE * 6).await;
@@ -46,7 +46,7 @@ fn a_non_voting_node_declines_a_leadership_transfer() {
         propose(leader, 0..10).await;
         let non_voting = cluster.others(leader.id)[0];
         non_voting.group.may_vote(false);
-        // It ignores the word, and the third takes over in its place sooner or later.
+        // The target declines, so another node must be leader.
         leader.group.transfer(Some(non_voting.id)).await.ok();
         let new = cluster.leader(|_| true).await;
         assert_ne!(new.id, non_voting.id);
@@ -85,7 +85,7 @@ fn a_node_that_lost_committed_entries_elects_no_lagging_leader() {
         let leader = cluster.leader(|_| true).await.id;
         propose(cluster.node(leader), 0..20).await;
         cluster.wait_converged(&payloads(0..20)).await;
-        // The last ten are on the leader and on one that forgets them.
+        // The last ten entries are only on the leader and on the node that will lose them.
         let (crashed, lagging) = (cluster.others(leader)[0].id, cluster.others(leader)[1].id);
         cluster.lan.isolate(lagging);
         propose(cluster.node(leader), 20..30).await;

@@ -1,4 +1,4 @@
-//! Two members with data and a witness: any one of them may be lost, and nothing that was committed is.
+//! Two data nodes and a witness: losing any one node loses no committed entry.
 
 use futures::future::join;
 use openraft::AsyncRuntime;
@@ -26,7 +26,7 @@ async fn data_nodes(cluster: &Cluster) -> (&Node, &Node) {
     (leader, cluster.node(WITNESS - leader.id))
 }
 
-/// Waits until both members with data have applied the same.
+/// Waits until both data nodes have applied `count` payloads.
 async fn wait_converged(cluster: &Cluster, count: u64) {
     let expected = payloads(0..count);
     let have = |id: u64| cluster.node(id).applier.state() == expected;
@@ -41,7 +41,7 @@ fn two_data_nodes_and_a_witness_survive_any_single_failure() {
         for _ in 0..3 {
             let (leader, follower) = data_nodes(&cluster).await;
             for lost in [WITNESS, follower.id, leader.id] {
-                // Whoever was lost before may not have all of it yet.
+                // The previously isolated node may still be catching up.
                 wait_converged(&cluster, count).await;
                 cluster.lan.isolate(lost);
                 let leader = cluster.leader(|id| id != lost).await;
@@ -73,7 +73,7 @@ fn a_witness_rejects_a_candidate_that_lacks_committed_entries() {
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate(follower.id);
-        // The witness stands in for who is away.
+        // The witness replaces the isolated follower in the quorum.
         propose(leader, 5..10).await;
         cluster.lan.isolate(leader.id);
         cluster.lan.heal(follower.id);
@@ -99,7 +99,7 @@ fn a_transfer_ends_when_the_leader_is_re_elected() {
         cluster.lan.isolate_before("transfer", follower.id);
         let has_started = || cluster.lan.served("transfer") > 0;
         let transfer = async {
-            // It may be refused before it begins, on a busy machine.
+            // On a busy machine, the transfer may fail before it starts.
             loop {
                 let outcome = leader.group.transfer(Some(follower.id)).await;
                 if has_started() {
@@ -135,7 +135,7 @@ fn a_leader_whose_successor_is_lost_leads_again() {
         propose(leader, 0..5).await;
         wait_converged(&cluster, 5).await;
         cluster.lan.isolate_before("transfer", follower.id);
-        // It may be refused before it begins, on a busy machine.
+        // On a busy machine, the transfer may fail before it starts.
         while cluster.lan.served("transfer") == 0 {
             let result = leader.group.transfer(Some(follower.id)).await;
             assert!(matches!(result, Err(ChangeError::Timeout(_))), "{result:?}");
@@ -163,7 +163,7 @@ fn witnesses_cannot_lead_or_outnumber_data_voters() {
             matches!(refused, Err(ChangeError::Invalid(_))),
             "{refused:?}"
         );
-        // A second one would leave too few with data.
+        // With a second witness, removing a data voter would leave too few.
         let second = Member {
             is_witness: true,
             ..member(4)

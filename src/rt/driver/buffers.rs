@@ -14,14 +14,14 @@ pub const BUFFER_BYTES: usize = 32 * 1024 + 320;
 /// Receive buffers of a core: a power of two.
 pub const BUFFERS: u16 = 512;
 
-/// Group that the ring's receives draw from.
+/// The id of the provided-buffer group that receives use.
 pub const GROUP: u16 = 0;
 
 /// The buffers and the ring through which they are handed to the kernel.
 pub struct Buffers {
     ring: *mut BufRingEntry,
     data: *mut u8,
-    /// Next place of the ring to fill; published by [`Buffers::publish`].
+    /// The next ring entry to fill; published by [`Buffers::publish`].
     tail: u16,
 }
 
@@ -57,11 +57,10 @@ impl Buffers {
         self.publish();
     }
 
-    /// The first `len` bytes of buffer `id`, which the kernel handed over with a completion and
-    /// which was not recycled since.
+    /// The first `len` bytes of buffer `id`, which must come from a completion and not be recycled yet.
     ///
     /// # Panics
-    /// When `id` or `len` is none of this ring's.
+    /// If `id` or `len` is out of range.
     #[inline]
     pub fn bytes(&self, id: u16, len: usize) -> &[u8] {
         assert!(id < BUFFERS && len <= BUFFER_BYTES);
@@ -70,10 +69,10 @@ impl Buffers {
         unsafe { std::slice::from_raw_parts(self.data.add(id as usize * BUFFER_BYTES), len) }
     }
 
-    /// The same, to be changed.
+    /// The mutable version of [`Buffers::bytes`].
     ///
     /// # Panics
-    /// As there.
+    /// If `id` or `len` is out of range.
     #[inline]
     pub fn bytes_mut(&mut self, id: u16, len: usize) -> &mut [u8] {
         assert!(id < BUFFERS && len <= BUFFER_BYTES);
@@ -85,8 +84,8 @@ impl Buffers {
     #[inline]
     pub fn recycle(&mut self, id: u16) {
         assert!(id < BUFFERS);
-        // SAFETY: the place is one of the ring's, masked; the kernel does not read it before the
-        // tail passes it.
+        // SAFETY: the masked index is within the ring, and the kernel does not read the entry before the tail passes
+        // it.
         unsafe {
             let entry = &mut *self.ring.add((self.tail & (BUFFERS - 1)) as usize);
             entry.set_addr(self.data.add(id as usize * BUFFER_BYTES) as u64);
@@ -98,11 +97,11 @@ impl Buffers {
 
     /// Drops the buffers' pages, and so their content. The kernel fills buffers only while this thread enters the ring.
     pub fn release(&mut self) {
-        // SAFETY: the mapping is this one's own, and nobody has a reference into it while `self` is borrowed.
+        // SAFETY: `self` owns the mapping, and the exclusive borrow rules out references into it.
         unsafe { libc::madvise(self.data.cast(), DATA_BYTES, libc::MADV_DONTNEED) };
     }
 
-    /// Makes what was recycled available to the kernel.
+    /// Makes the recycled buffers available to the kernel.
     #[inline]
     pub fn publish(&mut self) {
         // SAFETY: the tail lies in the first entry of the ring, 2-byte aligned, and only this
@@ -126,7 +125,7 @@ impl Drop for Buffers {
 }
 
 fn map(bytes: usize) -> io::Result<*mut u8> {
-    // SAFETY: a fresh private anonymous mapping; no address is asked for.
+    // SAFETY: this creates a new private anonymous mapping at an address that the kernel chooses.
     let address = unsafe {
         libc::mmap(
             ptr::null_mut(),

@@ -1,7 +1,7 @@
-//! The epoll backend: the operations of a ring, from readiness and non-blocking system calls.
+//! The epoll backend: implements a ring's operations with readiness events and non-blocking system calls.
 //!
-//! Nothing runs before [`Epoll::enter`], so replies leave at the same point of a turn as with io_uring.
-//! A send is tried at once; a receive waits for readiness. Files go to [`FileThreads`].
+//! Nothing runs before [`Epoll::enter`], so replies are sent at the same point of an iteration as with io_uring. A send
+//! is tried at once; a receive waits for readiness. File operations go to [`FileThreads`].
 //!
 //! Invariants
 //! - A descriptor has at most one operation in each direction.
@@ -20,10 +20,10 @@ use super::op::{Action, Event, Op, result_of};
 use super::spin::Spin;
 use crate::rt::park::Doorbell;
 
-/// Descriptors that one turn serves: each can have a receive buffer.
+/// Ready descriptors served per iteration: few enough that each can get a receive buffer.
 const READY_MAX: usize = BUFFERS as usize / 2;
 
-/// Buffers that one socket fills in a turn, at most.
+/// The most buffers that one socket fills per iteration.
 const RECEIVES_MAX: usize = 32;
 
 /// epoll_wait(2) counts whole milliseconds. Shorter sleeps use ppoll(2).
@@ -36,7 +36,7 @@ const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 
-/// What waits for one descriptor.
+/// The pending operations of one descriptor.
 #[derive(Default, Clone, Copy)]
 struct Slot {
     reader: Option<(Action, u64)>,
@@ -61,10 +61,10 @@ pub(in crate::rt) struct Epoll {
     epoll: OwnedFd,
     doorbell_fd: RawFd,
     queued: Vec<(Op, u64)>,
-    /// By descriptor.
+    /// Indexed by descriptor.
     slots: Vec<Slot>,
     ready: Box<[libc::epoll_event; READY_MAX]>,
-    /// Sockets that filled their last buffer.
+    /// Sockets that filled their last buffer, and so may have more data.
     unread: Vec<RawFd>,
     events: Vec<Event>,
     /// The memory of the receive buffers.
@@ -81,7 +81,7 @@ impl Epoll {
     /// # Safety
     /// `buffers` must outlive the result.
     pub unsafe fn new(buffers: &Buffers, doorbell: &Doorbell) -> io::Result<Epoll> {
-        // SAFETY: the call takes no memory, and the new descriptor is owned here alone.
+        // SAFETY: the call takes no pointers, and the new descriptor has no other owner.
         let epoll = unsafe {
             let fd = super::outcome(result_of(libc::epoll_create1(libc::EPOLL_CLOEXEC) as isize))?;
             OwnedFd::from_raw_fd(fd as RawFd)
@@ -115,7 +115,7 @@ impl Epoll {
         self.free.push(buffer);
     }
 
-    /// Starts what was queued and passes what completed to `each`, after waiting up to `sleep` for it.
+    /// Starts the queued operations, waits up to `sleep` for completions, and passes them to `each`.
     pub fn enter(
         &mut self,
         sleep: Option<Duration>,
@@ -164,7 +164,7 @@ impl Epoll {
                 set_nonblocking(fd);
                 // A core that abandons its clients closes their sockets with operations pending.
                 *self.slot(fd) = Slot::default();
-                // SAFETY: whoever submits an `Op` keeps its memory.
+                // SAFETY: the submitter of an `Op` keeps its memory valid.
                 let result = result_of(unsafe { libc::connect(fd, address, length) } as isize);
                 if !matches!(-result, libc::EINPROGRESS | libc::EINTR) {
                     return self.events.push(Event::last(tag, result));
@@ -179,15 +179,15 @@ impl Epoll {
         self.arm(fd);
     }
 
-    /// An operation whose future was dropped may still be there.
+    /// Cancels any previous reader, which a dropped future may have left.
     fn set_reader(&mut self, fd: RawFd, action: Action, tag: u64) {
         if let Some((_, displaced)) = self.slot(fd).reader.replace((action, tag)) {
             self.events.push(Event::last(displaced, -libc::ECANCELED));
         }
     }
 
-    /// Receives from peers without waiting for their place in the kernel's list, which is behind
-    /// every ready client. O(descriptors).
+    /// Receives from peers directly, because the kernel's ready list may have them after every ready client.
+    /// O(descriptors).
     #[cold]
     fn serve_peers(&mut self) {
         for fd in 0..self.slots.len() as RawFd {
@@ -200,7 +200,7 @@ impl Epoll {
         }
     }
 
-    /// Fills `ready`, and answers with how many.
+    /// Fills `ready` and returns the number of events.
     fn wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
         let (epoll, ready) = (self.epoll.as_raw_fd(), self.ready.as_mut_ptr());
         let found = Cell::new(0);
@@ -219,7 +219,7 @@ impl Epoll {
             }
         };
         match remaining {
-            // Rounded down: the next turn sleeps for the remainder.
+            // Rounded down: the next iteration sleeps for the remainder.
             Some(remaining) if remaining >= MILLISECOND => {
                 poll(remaining.as_millis().try_into().unwrap_or(i32::MAX));
             }
@@ -256,7 +256,7 @@ impl Epoll {
         self.arm(fd);
     }
 
-    /// Answers whether the operation still waits.
+    /// Retries an operation. Returns whether it is still pending.
     fn retry(&mut self, fd: RawFd, (action, tag): (Action, u64)) -> bool {
         let result = attempt(fd, action);
         if let (Action::Accept(_), Some(accepted @ 0..)) = (action, result) {
@@ -267,13 +267,13 @@ impl Epoll {
         result.is_none()
     }
 
-    /// Fills one buffer. Answers whether the operation goes on.
+    /// Fills one buffer. Returns whether the multishot receive stays active.
     fn receive(&mut self, fd: RawFd, tag: u64) -> bool {
         let Some(&buffer) = self.free.last() else {
             self.events.push(Event::last(tag, -libc::ENOBUFS));
             return false;
         };
-        // SAFETY: the buffer lies in the mapping, and nobody reads a free one.
+        // SAFETY: the buffer is within the mapping, and a free buffer has no readers.
         let bytes = unsafe { self.buffers.add(usize::from(buffer) * BUFFER_BYTES) };
         match attempt(fd, Action::Receive(bytes, BUFFER_BYTES as u32)) {
             None => true,
@@ -296,7 +296,7 @@ impl Epoll {
         }
     }
 
-    /// Shares the remaining buffers among the sockets that have more, in rounds.
+    /// Distributes the remaining buffers round-robin among the sockets with more data.
     fn receive_more(&mut self) {
         for _ in 1..RECEIVES_MAX {
             if self.unread.is_empty() {
@@ -315,7 +315,7 @@ impl Epoll {
         self.unread.clear();
     }
 
-    /// Has the kernel watch for what the descriptor's operations wait for. They fail if it cannot.
+    /// Registers the events that the descriptor's operations wait for. If that fails, so do the operations.
     fn arm(&mut self, fd: RawFd) {
         let slot = *self.slot(fd);
         let wanted = slot.wanted();
@@ -357,10 +357,10 @@ impl Epoll {
     }
 }
 
-/// One non-blocking system call for a socket's operation. `None`: it has to wait.
+/// Tries a socket operation with one non-blocking system call. Returns `None` if it would block.
 #[inline]
 fn attempt(fd: RawFd, action: Action) -> Option<i32> {
-    // SAFETY: whoever submits an `Op` keeps its memory; the other pointers are null or to locals.
+    // SAFETY: the submitter of an `Op` keeps its memory valid. The other pointers are null or point to locals.
     let returned = unsafe {
         match action {
             Action::Receive(bytes, length) => {
@@ -389,7 +389,8 @@ fn attempt(fd: RawFd, action: Action) -> Option<i32> {
     (!matches!(-result, libc::EAGAIN | libc::EINTR)).then_some(result)
 }
 
-/// accept(2) and connect(2) have no flag for it. A bad descriptor fails in them, too.
+/// accept(2) and connect(2) have no `MSG_DONTWAIT`. Errors are ignored, because those calls report a bad descriptor
+/// too.
 fn set_nonblocking(fd: RawFd) {
     // SAFETY: no memory is passed.
     unsafe {
@@ -400,7 +401,7 @@ fn set_nonblocking(fd: RawFd) {
     }
 }
 
-/// Waits for less than a second.
+/// `timeout` must be under a second.
 fn is_readable_within(fd: RawFd, timeout: Duration) -> bool {
     let mut watched = libc::pollfd {
         fd,

@@ -8,7 +8,7 @@ use super::op::{Action, Event, Op, result_of};
 use crate::rt::cpus;
 use crate::rt::park::Doorbell;
 
-/// A write must not queue behind an fsync. The log has few of each in flight.
+/// A write must not wait for another operation's fsync. The log has few of each in flight.
 const THREADS_MAX: usize = 4;
 
 struct Job(Op, u64);
@@ -40,20 +40,20 @@ impl FileThreads {
         }
     }
 
-    /// Starts an operation on a file. It blocks here if the process can have no thread.
+    /// Starts a file operation. Runs it inline if no thread can be spawned.
     pub fn start(&mut self, op: Op, tag: u64) {
         self.in_flight += 1;
         if self.threads.len() < self.in_flight.min(THREADS_MAX) {
             self.add_thread();
         }
-        // Neither send fails: this holds both receivers.
+        // Neither send can fail, because `self` holds both receivers.
         match &self.jobs {
             Some(jobs) if !self.threads.is_empty() => drop(jobs.send(Job(op, tag))),
             _ => drop(self.done.0.send(run(Job(op, tag)))),
         }
     }
 
-    /// Moves the results that are there to `events`.
+    /// Moves the completed results to `events`.
     #[inline]
     pub fn reap(&mut self, events: &mut Vec<Event>) {
         while self.in_flight > 0
@@ -90,7 +90,7 @@ impl Drop for FileThreads {
 
 fn run(Job(Op { fd, action }, tag): Job) -> Event {
     loop {
-        // SAFETY: whoever submits an `Op` keeps its memory.
+        // SAFETY: the submitter of an `Op` keeps its memory valid.
         let returned = unsafe {
             match action {
                 Action::Read {

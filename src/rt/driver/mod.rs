@@ -1,4 +1,4 @@
-//! What runs the operations of a [`Ring`](super::Ring): io_uring or epoll, and what the two share.
+//! The drivers that run a [`Ring`](super::Ring)'s operations, io_uring and epoll, and their shared types.
 //!
 //! Both take an [`Op`] with a tag, and report each [`Event`] with that tag.
 

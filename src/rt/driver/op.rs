@@ -1,9 +1,8 @@
-//! What a ring is asked to do, and what it answers, whichever backend runs it.
+//! Backend-independent I/O operations and their completion events.
 
 use std::os::fd::RawFd;
 
-/// An I/O operation. Whoever submits one keeps its descriptor open and its memory in place until
-/// its last [`Event`].
+/// An I/O operation. The submitter must keep its descriptor open and its memory valid until its last [`Event`].
 #[derive(Clone, Copy)]
 pub(in crate::rt) struct Op {
     pub fd: RawFd,
@@ -18,15 +17,15 @@ pub(in crate::rt) struct Op {
 pub(in crate::rt) enum Action {
     /// Receives into the ring's buffers until the end of the stream, an error or a cancellation.
     ReceiveMulti,
-    /// Ends the accept or the multishot operation with this tag.
+    /// Cancels the accept or multishot operation with this tag.
     Cancel(u64),
     /// Accepts one connection, with these flags of accept4(2).
     Accept(i32),
     Connect(*const libc::sockaddr, libc::socklen_t),
     Receive(*mut u8, u32),
-    /// May be short.
+    /// May send only part of the data.
     Send(*const u8, u32),
-    /// May be short.
+    /// May send only part of the data.
     SendMessage(*const libc::msghdr),
     Read {
         bytes: *mut u8,
@@ -37,7 +36,7 @@ pub(in crate::rt) enum Action {
         bytes: *const u8,
         length: u32,
         offset: u64,
-        /// Those of pwritev2(2).
+        /// The flags of pwritev2(2).
         flags: i32,
     },
     DataSync,
@@ -49,7 +48,7 @@ pub(in crate::rt) struct Event {
     pub tag: u64,
     /// A count or a descriptor; a negated errno on failure.
     pub result: i32,
-    /// The operation goes on.
+    /// More events will follow for this operation.
     pub more: bool,
     /// The receive buffer that holds the bytes.
     pub buffer: Option<u16>,

@@ -1,8 +1,8 @@
-//! Operations of a core's ring that are awaited where they were begun: on files and peers' sockets.
+//! Ring operations that tasks await as futures: file I/O and peer sockets.
 //!
-//! What the kernel reads or writes is kept here until the operation has ended, also when nobody awaits
-//! it any more. Wakers and what was kept are given to the caller, who wakes or drops them once the
-//! operations are not borrowed: either may begin another.
+//! An operation's buffers are kept here until it completes, even if its future is dropped. Wakers and buffers are
+//! returned to the caller, which wakes or drops them after releasing its borrow, because either may start another
+//! operation.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -10,14 +10,14 @@ use std::task::{Context, Poll, Waker};
 
 use super::op::Op;
 
-/// Operations under way, by place.
+/// A slab of the operations in flight.
 #[derive(Default)]
 pub(in crate::rt) struct Operations {
     slots: Vec<Option<Operation>>,
     free: Vec<u32>,
-    /// One on a file has ended since the main task asked last.
+    /// A file operation has completed since the main task last checked.
     pub file_completed: bool,
-    /// What the next turn's end submits, with its tag.
+    /// Operations to submit at the end of the iteration, with their tags.
     pub waiting: VecDeque<(Op, u64)>,
 }
 
@@ -28,14 +28,14 @@ struct Operation {
     abandoned: bool,
 }
 
-/// What is to be done about an operation that has ended.
+/// The caller's next step for a completed operation.
 pub(in crate::rt) enum CompletionAction {
     Wake(Waker),
     Drop(Box<dyn Any>),
 }
 
 impl Operations {
-    /// Has `op` submitted, whose completion will bear its place and `kind`. Answers the place.
+    /// Queues `op` and returns its slab index. Its tag combines `kind` and that index.
     pub fn start(&mut self, resources: Box<dyn Any>, op: Op, kind: u64) -> u32 {
         let operation = Operation {
             waker: None,
@@ -57,7 +57,7 @@ impl Operations {
         index
     }
 
-    /// The kernel is done with an operation.
+    /// Records an operation's completion.
     pub fn complete(&mut self, index: u32, result: i32) -> Option<CompletionAction> {
         let operation = self.slots.get_mut(index as usize)?.as_mut()?;
         operation.result = Some(result);
@@ -67,7 +67,7 @@ impl Operations {
         operation.waker.take().map(CompletionAction::Wake)
     }
 
-    /// The result of an operation, and what was kept for it. Not to be called again after that.
+    /// Polls for an operation's result and resources. Must not be called again after `Ready`.
     pub fn poll(&mut self, index: u32, context: &Context) -> Poll<(i32, Box<dyn Any>)> {
         let operation = self.slots[index as usize].as_mut();
         let operation = operation.expect("ours until done");
@@ -78,7 +78,7 @@ impl Operations {
         Poll::Ready((result, self.remove(index).expect("looked at above")))
     }
 
-    /// Nobody awaits an operation any more. Answers what was kept for it, where it has ended.
+    /// Called when an operation's future is dropped. Returns its resources if it has already completed.
     pub fn abandon(&mut self, index: u32) -> Option<Box<dyn Any>> {
         let operation = self.slots[index as usize].as_mut()?;
         if operation.result.is_none() {

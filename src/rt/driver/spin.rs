@@ -1,37 +1,34 @@
-//! Looking for work a moment longer before a core sleeps.
+//! Adaptive busy-polling before a core sleeps.
 //!
-//! Whoever sends something to a core that sleeps has to wake it, and pays for that, most of all on a
-//! virtual machine. Under load the next request is there before the core would sleep, and
-//! looking for it is cheaper for both sides. So a core spins where things come so often that one is
-//! expected within half the time that it may, and where no other thread wants its CPU. One with little
-//! to do sleeps at once.
+//! Waking a sleeping core is expensive for the sender, especially on a virtual machine. Under load the next request
+//! arrives so soon that polling is cheaper for both sides. So a core spins if an event is expected within half its spin
+//! limit, and no other thread competes for its CPU. A lightly loaded core sleeps at once.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// How often a core judges whether spinning pays.
+/// How often a core reconsiders whether to spin.
 const EVALUATION_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the CPU is taken from a core's thread in that time by the kernel's own threads, at most.
-/// Where processes share the CPU it is some thirty times.
+/// The most involuntary context switches per interval that kernel threads account for. A CPU that is shared with other
+/// processes sees about thirty.
 const PREEMPTIONS_MAX: i64 = 5;
 
-/// Looks for work between two at the clock.
 const POLLS_PER_CLOCK_READ: u32 = 32;
 
-/// One core's account of what comes. Not `Send`.
+/// One core's spin limit and event rate. Not `Send`.
 pub(in crate::rt) struct Spin {
     limit: Cell<Duration>,
     should_spin: Cell<bool>,
     evaluated_at: Cell<Instant>,
-    /// What has come since then.
+    /// Events since the last evaluation.
     events: Cell<u32>,
-    /// How often this thread's CPU was taken from it, until then.
+    /// The thread's total of involuntary context switches at the last evaluation.
     preemptions: Cell<i64>,
 }
 
 impl Spin {
-    /// Of a core that never spins, until [`Spin::set_limit`].
+    /// Spinning is disabled until [`Spin::set_limit`] is called.
     pub fn new() -> Spin {
         Spin {
             limit: Cell::default(),
@@ -42,18 +39,18 @@ impl Spin {
         }
     }
 
-    /// Lets the core spin for up to `limit`; zero: never.
+    /// Lets the core spin for up to `limit`. Zero disables spinning.
     pub fn set_limit(&self, limit: Duration) {
         self.limit.set(limit);
     }
 
-    /// Takes note of `count` things that came from outside.
+    /// Records `count` external events.
     #[inline]
     pub fn record_events(&self, count: u32) {
         self.events.set(self.events.get().saturating_add(count));
     }
 
-    /// Whether the core, with nothing left to do, should look for work before it sleeps.
+    /// Whether an idle core should busy-poll before it sleeps.
     pub fn should_spin(&self) -> bool {
         let limit = self.limit.get();
         if limit.is_zero() {
@@ -75,8 +72,8 @@ impl Spin {
         self.should_spin.get()
     }
 
-    /// Looks whether something `has_work`, for as long as the core may spin and, at most, `sleep`.
-    /// Answers how much of that is left to sleep; `None` where something is there or nothing is left.
+    /// Polls `has_work` for up to the spin limit, but no longer than `sleep`. Returns the rest of `sleep`, or `None` if
+    /// work arrived or no time remains.
     pub fn busy_poll(&self, sleep: Duration, has_work: impl Fn() -> bool) -> Option<Duration> {
         let (started, limit) = (Instant::now(), self.limit.get().min(sleep));
         loop {
@@ -96,15 +93,13 @@ impl Spin {
     }
 }
 
-/// Whether to spin for `limit`, after `events` things and `preemptions` times without the CPU in the time
-/// that `elapsed`.
+/// Whether spinning for `limit` is worthwhile, given the events and preemptions during `elapsed`.
 fn is_worth_spinning(limit: Duration, elapsed: Duration, events: u32, preemptions: i64) -> bool {
     preemptions <= PREEMPTIONS_MAX && limit.saturating_mul(events) >= elapsed * 2
 }
 
-/// How often the CPU was taken from this thread.
 fn involuntary_context_switches() -> i64 {
-    // SAFETY: plain data that the call fills; it stays zero where that fails.
+    // SAFETY: `usage` is plain data that the call fills. It stays zero on failure.
     unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);

@@ -11,10 +11,10 @@ use super::buffers::{BUFFERS, Buffers, GROUP};
 use super::op::{Action, Event, Op};
 use super::spin::Spin;
 
-/// Submissions that one turn can queue before it must enter the kernel.
+/// The submission queue size: how much one iteration can queue before it must enter the kernel.
 const SUBMISSIONS: u32 = 1024;
 
-/// Completions that wait to be seen; past that the kernel keeps them aside.
+/// The completion queue size. Further completions go to the kernel's overflow list.
 const COMPLETIONS: u32 = 8192;
 
 /// `IORING_ENTER_GETEVENTS`: run deferred task work and post its completions.
@@ -26,7 +26,7 @@ const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
 pub(in crate::rt) struct Uring {
     ring: IoUring,
     doorbell_fd: RawFd,
-    /// The kernel watches the core's doorbell.
+    /// A multishot poll on the doorbell is active.
     is_doorbell_polled: bool,
 }
 
@@ -35,7 +35,7 @@ impl Uring {
     /// When the kernel has no io_uring, forbids it, is older than 6.1, or memory may not be locked.
     ///
     /// # Safety
-    /// `buffers` and the doorbell `doorbell_fd` must outlive the result.
+    /// `buffers` and `doorbell_fd` must outlive the result.
     pub unsafe fn new(buffers: &mut Buffers, doorbell_fd: RawFd) -> io::Result<Uring> {
         let ring = IoUring::builder()
             .setup_single_issuer()
@@ -63,7 +63,7 @@ impl Uring {
     /// Queues `op`, unless the queue is full.
     #[inline(always)]
     pub fn try_push(&mut self, op: Op, tag: u64) -> bool {
-        // SAFETY: whoever submits an `Op` keeps its memory.
+        // SAFETY: the submitter of an `Op` keeps its memory valid.
         unsafe { self.ring.submission().push(&entry(op).user_data(tag)) }.is_ok()
     }
 
@@ -71,15 +71,15 @@ impl Uring {
     #[inline(always)]
     pub fn push(&mut self, op: Op, tag: u64) {
         while !self.try_push(op, tag) {
-            // The queue is full: hand it over. What the kernel cannot take now stays queued.
+            // The queue is full, so submit it. Entries that the kernel does not accept stay queued.
             if self.ring.submit().is_err() {
                 self.ring.completion().sync();
             }
         }
     }
 
-    /// Submits what was queued and passes what completed to `each`, after waiting up to `sleep`
-    /// for it. The doorbell's events have the tag [`DOORBELL_TAG`](super::DOORBELL_TAG).
+    /// Submits the queued operations, waits up to `sleep` for completions, and passes them to `each`. The doorbell's
+    /// events have the tag [`DOORBELL_TAG`](super::DOORBELL_TAG).
     pub fn enter(
         &mut self,
         sleep: Option<Duration>,
@@ -107,17 +107,16 @@ impl Uring {
         Ok(())
     }
 
-    /// Whether no completion waits to be seen.
+    /// Whether all completions have been reaped.
     pub fn is_drained(&mut self) -> bool {
         let is_empty = self.ring.completion().is_empty();
         is_empty && !self.ring.submission().cq_overflow()
     }
 
-    /// One system call, as a rule. With `sleep` it waits for a completion, which it first spins for
-    /// where that pays.
+    /// Usually makes one system call. With `sleep`, waits for a completion, and busy-polls first if that is worthwhile.
     fn submit_and_wait(&mut self, sleep: Option<Duration>, spin: &Spin) -> io::Result<usize> {
         let (submitter, mut submissions, mut completed) = self.ring.split();
-        // SAFETY: no argument is passed; whoever submits an `Op` keeps its memory.
+        // SAFETY: no argument is passed, and the submitter of an `Op` keeps its memory valid.
         let enter = |to_submit| unsafe { submitter.enter::<()>(to_submit, 0, GETEVENTS, None) };
         let to_submit = submissions.len() as u32;
         let Some(mut sleep) = sleep else {
@@ -139,7 +138,7 @@ impl Uring {
         submitter.submit_with_args(1, &SubmitArgs::new().timespec(&timeout))
     }
 
-    /// Has the kernel tell when the doorbell is rung. It is never read: each ring counts by itself.
+    /// Arms a multishot poll on the doorbell. The eventfd is never read: each write posts a completion.
     fn poll_doorbell(&mut self) {
         if self.is_doorbell_polled {
             return;
@@ -194,7 +193,7 @@ fn entry(Op { fd, action }: Op) -> squeue::Entry {
     }
 }
 
-/// Completions must be reaped first, a timeout, or a signal: the next turn goes on.
+/// A full completion queue, a timeout or a signal. The next iteration retries.
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),

@@ -1,20 +1,18 @@
-//! A machine room in one thread: every node's tasks, timers, sockets and clocks under one seed.
+//! Deterministic simulation in one thread: one seed drives every node's tasks, timers, sockets and clocks.
 //!
-//! With the cargo feature `sim` (only the test target `sim` turns it on) this stands in for glommio
-//! and the kernel: [`spawn`](super::spawn), [`sleep`](super::sleep), [`net`](super::net) and the
-//! parker come to it. Everything above runs as it is in the product.
+//! With the cargo feature `sim` (only the test target `sim` enables it) this module replaces glommio and the kernel: it
+//! implements [`spawn`](super::spawn), [`sleep`](super::sleep), [`net`](super::net) and the parker. All higher layers
+//! run unchanged.
 //!
 //! Invariants
-//! - The order in which ready tasks run, how late timers fire and how long bytes travel follow from
-//!   the seed alone.
-//! - Time stands still but for [`POLL_NS`] a poll, and goes to the next timer where nothing is
-//!   ready.
+//! - The seed alone determines the order of ready tasks, timer jitter and network latency.
+//! - Virtual time advances by up to [`POLL_NS`] per poll, and jumps to the next timer when no task is ready.
 //! - A node's new task is polled inside [`spawn`], so a borrow held across it panics as in the product.
-//! - A task belongs to the process whose task spawned it. A process that was killed never runs
-//!   again; its sockets end as a kernel, or a dead machine, ends them.
+//! - A task belongs to the process whose task spawned it. A killed process never runs again; its sockets are closed as
+//!   by a kernel, or go silent as after a machine crash.
 //!
-//! Not done here: the log's disk (an implementation of `log::Log` in the tests), and the clock that
-//! `std` reads (the tests take `clock_gettime` in hand and ask [`clock_ns`]).
+//! Not done here: the log's disk (the tests implement `log::Log`), and the clock that `std` reads (the tests override
+//! `clock_gettime` to call [`clock_ns`]).
 
 pub mod net;
 pub mod park;
@@ -31,36 +29,36 @@ use std::time::Duration;
 
 use tasks::{Runnable, Tasks};
 
-/// What running a task once takes, at most, in virtual ns.
+/// Maximum virtual time that one poll takes.
 const POLL_NS: u64 = 1000;
 
-/// How much later than asked for a timer may fire, in ns.
+/// Maximum delay of a timer past its deadline.
 const TIMER_JITTER_NS: u64 = 300_000;
 
-/// When a simulation begins, Unix ns.
+/// Unix time at which a simulation starts.
 const EPOCH_NS: u64 = 1_800_000_000_000_000_000;
 
-/// A process: the tasks that die together. 0 is the simulation's own.
+/// A simulated process: the tasks that are killed together. Process 0 is the test driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct Process {
-    /// The machine it runs on; 0 is nowhere.
+    /// The machine it runs on; 0 for the test driver.
     pub machine: u64,
-    /// Never used twice.
+    /// Never reused.
     pub number: u64,
 }
 
-/// Faults that the product does not have, put in to show that they are found.
+/// Bugs that tests plant in the product, to show that the checks detect them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// A follower acknowledges entries that it does not have yet.
     AcknowledgeBeforeCommit,
-    /// Reads do not ask a quorum how new they have to be.
+    /// Reads skip the read index.
     ReadWithoutIndex,
-    /// A read's round takes openraft's word that a quorum has answered it.
+    /// A read index round trusts openraft's quorum confirmation, which may count stale responses.
     TrustStaleResponses,
-    /// No node finds out how new a read has to be once a second leader was elected.
+    /// Read index requests never complete once a second leader was elected.
     NoReadsAfterElection,
-    /// Eventual databases forget deletes that not every node has.
+    /// Eventual databases purge tombstones before every node has them.
     PurgeTombstonesEarly,
     /// A vote is saved without waiting for earlier appends.
     VoteOvertakesAppends,
@@ -68,7 +66,7 @@ pub enum Bug {
     ColdEntriesUnsynced,
     /// A leader counts itself towards the quorum before its append has completed.
     LeaderCountsPendingAppend,
-    /// A vote counts as saved when its write has begun.
+    /// A vote counts as saved when its write has started.
     VoteSavedInBackground,
     /// A vote is granted whatever the candidate's log.
     VoteForShorterLog,
@@ -80,9 +78,9 @@ pub enum Bug {
     RecoverWithoutSurvey,
     /// A leader logs batches of nodes that leave in a split after the split entry.
     LeaverForwards,
-    /// A received checkpoint is acknowledged when its installation has begun.
+    /// A received checkpoint is acknowledged when its installation has started.
     InstallInBackground,
-    /// A leader serves lease reads until it hears of another one.
+    /// A leader serves lease reads until it learns of another one.
     LeaseNeverExpires,
     /// A checkpoint is published before the log is durable up to it.
     CheckpointAheadOfLog,
@@ -96,10 +94,10 @@ struct World {
     timer_next: Cell<u64>,
     now_ns: Cell<u64>,
     rng_state: Cell<u64>,
-    /// Whose task runs.
+    /// The process of the running task.
     current: Cell<Process>,
     process_next: Cell<u64>,
-    /// By how much a machine's wall clock is off, in ns.
+    /// Offset of each machine's wall clock, in ns.
     clock_offsets: RefCell<BTreeMap<u64, i64>>,
     steps: Cell<u64>,
     bug: Cell<Option<Bug>>,
@@ -121,8 +119,8 @@ fn active() -> Option<&'static World> {
     WORLD.try_with(|world| *world.borrow()).ok().flatten()
 }
 
-/// Runs `future`, the simulation's own task, and all that it spawns, until it ends. One simulation
-/// a thread: what `std` draws from the system once a thread must be this seed's too.
+/// Runs `future`, the test driver, and all tasks that it spawns, until it completes. Use a new thread for each
+/// simulation: the per-thread random state of `std` must come from this seed too.
 pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> T {
     let world: &'static World = Box::leak(Box::new(World {
         tasks: RefCell::default(),
@@ -156,7 +154,7 @@ pub fn run<T: 'static>(seed: u64, future: impl Future<Output = T> + 'static) -> 
 }
 
 impl World {
-    /// Runs one ready task, or goes to the next timer.
+    /// Runs one ready task, or advances the clock to the next timer.
     fn step(&self) {
         let random = random_u64();
         let next = self.tasks.borrow_mut().take_ready(random);
@@ -209,7 +207,7 @@ impl World {
         }
     }
 
-    /// Drops every task while the world still stands.
+    /// Drops every task while the world is still accessible to destructors.
     fn shutdown(&self) {
         loop {
             let all = self.tasks.borrow_mut().take_all();
@@ -261,29 +259,29 @@ pub fn resume(process: Process) {
     world().tasks.borrow_mut().resume(process);
 }
 
-/// Ends a process where it stands. Its kernel closes its sockets; where the whole machine goes
-/// (`machine_crash`) nobody does, and its peers hear nothing until the machine is back.
+/// Kills a process at once, and closes its sockets. After a `machine_crash` they are not closed: peers notice nothing
+/// until the machine restarts.
 pub fn kill(process: Process, machine_crash: bool) {
     let world = world();
     let dead = world.tasks.borrow_mut().kill(process);
-    // First: what the tasks' destructors would say, a dead machine does not say.
+    // Before dropping the tasks, so that their destructors cannot send anything from a crashed machine.
     net::process_ended(process, machine_crash);
     drop(dead);
 }
 
-/// The process whose task runs.
+/// The process of the running task.
 pub fn current() -> Process {
     active()
         .map(|world| world.current.get())
         .unwrap_or_default()
 }
 
-/// Virtual ns since long before the simulation began: what a monotonic clock shows. `None` outside.
+/// The virtual monotonic clock. `None` outside a simulation.
 pub fn now_ns() -> Option<u64> {
     CLOCK_NS.try_with(Cell::get).ok().flatten()
 }
 
-/// What the wall clock of the running task's machine shows, in Unix ns. `None` outside.
+/// The wall clock of the running task's machine, in Unix ns. `None` outside a simulation.
 pub fn clock_ns() -> Option<u64> {
     let now_ns = now_ns()?;
     let world = active()?;
@@ -292,7 +290,7 @@ pub fn clock_ns() -> Option<u64> {
     Some((EPOCH_NS + now_ns).saturating_add_signed(offset.unwrap_or(0)))
 }
 
-/// Sets a machine's wall clock, `offset_ms` from the true time.
+/// Skews a machine's wall clock by `offset_ms` from the true time.
 pub fn set_clock(machine: u64, offset_ms: i64) {
     let mut clocks = world().clock_offsets.borrow_mut();
     clocks.insert(machine, offset_ms * 1_000_000);
@@ -303,7 +301,7 @@ pub fn steps() -> u64 {
     world().steps.get()
 }
 
-/// The next number of the seed; also what `getrandom` gives. 0 outside of a simulation.
+/// The next number of the seeded generator, which also backs `getrandom`. 0 outside a simulation.
 pub fn random_u64() -> u64 {
     let Some(world) = active() else { return 0 };
     let state = world.rng_state.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -314,29 +312,29 @@ pub fn random_u64() -> u64 {
     z ^ (z >> 31)
 }
 
-/// A number in `0..bound`.
+/// A random number in `0..bound`.
 pub fn below(bound: u64) -> u64 {
     random_u64() % bound.max(1)
 }
 
-/// Puts `bug` into the product, for the rest of this simulation.
+/// Plants `bug` in the product for the rest of this simulation.
 pub fn plant_bug(bug: Option<Bug>) {
     world().bug.set(bug);
 }
 
-/// Whether the product has `bug`.
+/// Whether `bug` is planted.
 pub fn has_bug(bug: Bug) -> bool {
     active().is_some_and(|world| world.bug.get() == Some(bug))
 }
 
-/// Resolves once its time has come.
+/// A timer future on the virtual clock.
 pub struct Sleep {
     until_ns: u64,
     timer: Option<(u64, u64)>,
 }
 
 impl Sleep {
-    /// Short ones as asked for; longer ones may be late.
+    /// Sleeps under 50 us are exact; longer ones get jitter.
     pub fn new(duration: Duration) -> Sleep {
         let duration_ns = duration.as_nanos() as u64;
         let jitter_ns = if duration_ns < 50_000 {

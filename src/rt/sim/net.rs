@@ -1,8 +1,8 @@
-//! TCP between nodes, in a simulation: as `rt/net.rs`, over ways that can be cut, slow and lossy.
+//! Simulated TCP between nodes: the API of `rt/net.rs`, over links that can be partitioned, slow and lossy.
 //!
-//! A connection is two pipes. Bytes of a pipe arrive in order; how long each piece takes is drawn,
-//! so that pieces of different connections overtake each other. What is lost comes later, as TCP
-//! sends it again. Over a way that is cut nothing comes until it is healed.
+//! A connection is two pipes. A pipe delivers in order, but each packet has a random latency, so packets of different
+//! connections overtake each other. A lost packet arrives late, as after a retransmission. A partitioned link delivers
+//! nothing until it is healed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,19 +17,19 @@ use futures::future::{Either, select};
 
 use super::{Process, Sleep, below, current, now_ns, world};
 
-/// Bytes under way on a pipe at which a sender waits.
+/// Bytes in flight on a pipe above which the sender waits.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
 
-/// How long what was lost is missed before it is sent again, in us.
+/// Retransmission timeout.
 const RETRANSMIT_US: u64 = 200_000;
 
-/// The way from one machine to another.
+/// The state of the one-way link from one machine to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NetLink {
     pub is_partitioned: bool,
     pub delay_us_min: u64,
     pub delay_us_max: u64,
-    /// How many of a thousand pieces are lost at first.
+    /// Packets per thousand that are lost and retransmitted.
     pub loss_permille: u64,
 }
 
@@ -68,19 +68,19 @@ struct Port {
     closed: Cell<bool>,
 }
 
-/// Bytes on their way in one direction.
+/// One direction of a connection.
 struct Pipe {
     from: Process,
     to: Process,
-    /// Pieces with the time of their arrival, ns.
+    /// Packets in flight, each with its arrival time in ns.
     packets: RefCell<VecDeque<(u64, Vec<u8>)>>,
     bytes: Cell<usize>,
     last_arrival_ns: Cell<u64>,
-    /// The sender has ended: the receiver hears of it at this time, behind the bytes.
+    /// Set once the sender has closed: the time at which the receiver sees EOF, after all data.
     eof_ns: Cell<Option<u64>>,
-    /// Nothing comes or goes any more.
+    /// The connection was reset: sends and receives fail.
     reset: Cell<bool>,
-    /// The receiver's machine is gone: what is sent is lost.
+    /// The machine at one end has crashed without closing the connection.
     half_open: Cell<bool>,
     reader: RefCell<Option<Waker>>,
     writer: RefCell<Option<Waker>>,
@@ -117,7 +117,7 @@ impl Pipe {
         }
     }
 
-    /// When something sent now arrives.
+    /// The arrival time of a packet sent now.
     fn arrival_ns(&self) -> u64 {
         let at = now_ns().unwrap_or(0) + net_link(self.from.machine, self.to.machine).latency_ns();
         let at = at.max(self.last_arrival_ns.get());
@@ -149,13 +149,13 @@ impl NetLink {
     }
 }
 
-/// The way from one machine to another as it is now.
+/// The current state of the link from one machine to another.
 pub fn net_link(from: u64, to: u64) -> NetLink {
     let links = world().net.links.borrow();
     links.get(&(from, to)).copied().unwrap_or_default()
 }
 
-/// Changes the way from one machine to another.
+/// Changes the link from one machine to another.
 pub fn set_net_link(from: u64, to: u64, link: NetLink) {
     world().net.links.borrow_mut().insert((from, to), link);
     for pipe in pipes(|pipe| pipe.from.machine == from && pipe.to.machine == to) {
@@ -179,7 +179,7 @@ fn check_descriptors() -> io::Result<()> {
     }
 }
 
-/// Breaks every connection between two machines.
+/// Resets every connection between two machines.
 pub fn reset_between(one: u64, other: u64) {
     let between = |pipe: &Pipe| {
         let (from, to) = (pipe.from.machine, pipe.to.machine);
@@ -190,7 +190,7 @@ pub fn reset_between(one: u64, other: u64) {
     }
 }
 
-/// A machine that was gone is back: it knows nothing of its connections of before.
+/// Resets the half-open connections of a crashed machine that has restarted.
 pub fn machine_restarted(machine: u64) {
     for pipe in pipes(|pipe| pipe.half_open.get() && pipe.to.machine == machine) {
         pipe.abort();
@@ -248,7 +248,7 @@ impl Drop for StreamInner {
 
 impl StreamInner {
     fn close(&self) {
-        // A machine that is gone closes nothing.
+        // A crashed machine sends no FIN.
         if !self.closed.replace(true) && !self.incoming.half_open.get() {
             self.outgoing.send_eof();
             self.incoming.wake();
@@ -267,7 +267,7 @@ impl Stream {
     }
 
     /// # Errors
-    /// Where nobody listens. No answer at all where the way is cut or the machine gone.
+    /// If nothing listens there. Hangs while the link is partitioned.
     pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
         check_descriptors()?;
         let (me, machine) = (current(), machine_of(address));
@@ -293,7 +293,7 @@ impl Stream {
     }
 
     /// # Errors
-    /// Where the connection broke.
+    /// If the connection was reset.
     pub async fn receive(&self, buffer: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let mut buffer = buffer;
         loop {
@@ -367,7 +367,7 @@ impl Stream {
     }
 
     /// # Errors
-    /// Where the connection broke. Any part may have been sent.
+    /// If the connection was reset or closed. Any part may have been sent.
     pub async fn send(&self, bytes: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let pipe = &self.0.outgoing;
         let sent = poll_fn(|context| {
@@ -382,7 +382,7 @@ impl Stream {
         })
         .await;
         if sent.is_ok() && !bytes.is_empty() {
-            // Some pieces come in two.
+            // Sometimes split the bytes into two packets.
             let split_at = match below(8) {
                 0 => 1 + below(bytes.len() as u64) as usize,
                 _ => bytes.len(),
@@ -422,7 +422,7 @@ impl Stream {
 
 enum ReceivePoll {
     Ready(io::Result<usize>),
-    /// Nothing before this time, as far as is known.
+    /// Nothing to read yet; holds the next arrival time, if known.
     Pending(Option<u64>),
 }
 
@@ -438,7 +438,7 @@ fn address_of(machine: u64) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, machine as u8], 1))
 }
 
-/// Takes a word from one machine to another, when the way is open.
+/// Waits as long as one packet takes between two machines, retransmitting while they are partitioned.
 async fn transmit(from: u64, to: u64) {
     sleep_exact(net_link(from, to).latency_ns()).await;
     while net_link(from, to).is_partitioned {
@@ -515,13 +515,13 @@ impl Listener {
 }
 
 /// # Errors
-/// Where `host` is no address: there are no names.
+/// If `host` is not an IP address: the simulation has no DNS.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let address = host.parse().map_err(io::Error::other)?;
     Ok(vec![SocketAddr::new(address, port)])
 }
 
-/// What `future` gives, if it takes no longer than `duration`.
+/// The output of `future`, or `None` if it takes longer than `duration`.
 pub async fn with_timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     let timer = std::pin::pin!(Sleep::new(duration));

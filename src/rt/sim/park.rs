@@ -1,4 +1,4 @@
-//! Going to sleep and being woken, in a simulation: as `rt/park.rs`, without a kernel.
+//! Simulated parking and waking of a core: the API of `rt/park.rs`, without a kernel.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use futures::task::AtomicWaker;
 
-/// How other cores wake a core.
+/// A handle with which other cores wake a core.
 #[derive(Clone)]
 pub struct Doorbell(Arc<Bell>);
 
@@ -33,7 +33,7 @@ impl Doorbell {
         self.0.waker.wake();
     }
 
-    /// There are no other threads.
+    /// Only rings: a simulation has no other threads.
     pub(in crate::rt) fn wake_task(&self, _number: u64) {
         self.ring();
     }
@@ -53,7 +53,7 @@ impl AsRawFd for Doorbell {
     }
 }
 
-/// Where a core's main task sleeps.
+/// Parks a core's main task.
 #[derive(Clone)]
 pub struct Parker(Rc<State>);
 

@@ -1,4 +1,4 @@
-//! A file without a name, in a simulation: bytes in memory, with a disk's delays.
+//! A simulated temporary file: bytes in memory, with disk latency.
 
 use std::cell::RefCell;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Bytes on a disk. Clones share them.
+/// A temporary file. Clones share it.
 #[derive(Clone)]
 pub struct Scratch(Rc<RefCell<Vec<u8>>>);
 
@@ -34,7 +34,7 @@ impl Scratch {
     }
 
     /// # Errors
-    /// `UnexpectedEof` where there are fewer bytes.
+    /// `UnexpectedEof` if the file is too short.
     pub async fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         super::Sleep::new(Duration::from_micros(20 + super::below(500))).await;
         let file = self.0.borrow();

@@ -32,7 +32,7 @@ impl Device {
         world().devices.borrow_mut().insert((machine, self), health);
     }
 
-    /// Its health on the running task's machine.
+    /// The device's health on the running task's machine.
     pub fn health(self) -> Health {
         let devices = world().devices.borrow();
         let found = devices.get(&(current().machine, self));

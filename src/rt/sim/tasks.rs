@@ -12,12 +12,12 @@ use super::Process;
 
 pub(super) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// A task on its way into a poll: its number, its process, itself and its waker.
+/// A task taken out to be polled: its id, process, future and waker.
 pub(super) type Runnable = (u64, Process, Task, Waker);
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    /// A task that is being polled has none here.
+    /// The future is `None` while the task is being polled.
     all: BTreeMap<u64, (Process, Option<Task>)>,
     next_id: u64,
     dead: BTreeSet<Process>,
@@ -26,7 +26,7 @@ pub(super) struct Tasks {
 }
 
 thread_local! {
-    /// Numbers of the tasks that were woken, in that order.
+    /// Ids of the woken tasks, in wake order.
     static READY: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -38,7 +38,7 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // A thread that ends has no tasks left to wake.
+        // An exiting thread has no tasks left to wake.
         let _ = READY.try_with(|ready| {
             let mut ready = ready.borrow_mut();
             if !ready.contains(&self.0) {
@@ -49,7 +49,7 @@ impl Wake for TaskWaker {
 }
 
 impl Tasks {
-    /// Adds a task; gives back what a dead process wanted to start.
+    /// Adds a task, or returns it if its process is dead.
     pub fn add(&mut self, process: Process, task: Task) -> Option<Task> {
         if self.dead.contains(&process) {
             return Some(task);
@@ -74,7 +74,7 @@ impl Tasks {
         (id, process, task, Waker::from(Arc::new(TaskWaker(id))))
     }
 
-    /// Takes a ready task: mostly the one that has waited longest, else any.
+    /// Takes a ready task: usually the one that has waited longest, otherwise a random one.
     pub fn take_ready(&mut self, random: u64) -> Option<Runnable> {
         loop {
             let id = READY.with(|ready| {
@@ -100,7 +100,7 @@ impl Tasks {
         }
     }
 
-    /// Takes a task back behind a poll; gives it back where its process was killed meanwhile.
+    /// Stores a task again after a poll, or returns it if its process was killed meanwhile.
     pub fn put_back(&mut self, id: u64, task: Task) -> Option<Task> {
         match self.all.get_mut(&id) {
             Some((_, entry)) => {
@@ -124,7 +124,7 @@ impl Tasks {
         self.all.remove(&id);
     }
 
-    /// Takes out all tasks of a process, which may start no more.
+    /// Removes all tasks of a process, and keeps it from starting new ones.
     pub fn kill(&mut self, process: Process) -> Vec<Task> {
         self.dead.insert(process);
         let ids: Vec<u64> = self

@@ -1,5 +1,4 @@
-//! A checkpoint is written while commands go on that borrow keys, and whole keyspaces: it holds the
-//! state of its position.
+//! A checkpoint holds the state at its position, even if commands borrow keys and keyspaces while it is written.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,7 +12,7 @@ use super::generator::Generator;
 use super::node::Node;
 use super::{run_and_compare, run_seeds};
 
-/// The digest of what the newest checkpoint holds.
+/// The digest of the newest checkpoint.
 pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
     let keyspaces: Vec<_> = (0..shards).map(|_| Mutex::new(Keyspace::new(1))).collect();
     let sink = |shard: usize| {
@@ -31,7 +30,7 @@ pub(super) fn digest_of(store: &Store, shards: usize) -> Digest {
     sum
 }
 
-/// It shares the id of the delivery `before` it, so that the ids stay in order.
+/// A delivery that starts a capture. It shares the id of `before`, so that the ids stay in order.
 pub(super) fn capture_delivery(writer: &Writer, before: &Delivery) -> Arc<Delivery> {
     Arc::new(Delivery {
         id: before.id,
@@ -71,7 +70,7 @@ fn checkpoint_includes_keys_lent_during_capture() {
     run_seeds(0..10, [1, 2, 4], run_seed);
 }
 
-/// One checkpoint after the other, each with what changed since the one before.
+/// Writes a series of incremental checkpoints.
 fn run_layers(seed: u64, shards: usize) {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
@@ -99,7 +98,7 @@ fn run_layers(seed: u64, shards: usize) {
         let capture = capture_delivery(&writer, script.deliveries.last().unwrap());
         script.deliveries.push(capture);
         node.run(&script);
-        // One that comes to nothing has the next one tell all again.
+        // After an abandoned checkpoint, the next one must cover its changes too.
         if seed.is_multiple_of(3) && number == 2 {
             drop(writer);
             continue;

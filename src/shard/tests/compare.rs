@@ -1,4 +1,4 @@
-//! Whether the replies of one shard and of several tell the same.
+//! Compares the replies of a single shard with those of several shards.
 
 use super::{Check, Replies, Script};
 
@@ -24,7 +24,7 @@ pub(super) fn replies_match(check: &Check, one: &[u8], many: &[u8]) -> bool {
     }
 }
 
-/// What the cursors and RANDOMKEY found is what KEYS finds at the same place.
+/// Checks that SCAN and RANDOMKEY agree with KEYS at the same log position.
 pub(super) fn check_key_listings(script: &Script, replies: &Replies) {
     let (mut scanned, mut random_keys): (Vec<&[u8]>, Vec<&[u8]>) = Default::default();
     for (number, check) in &script.checks {

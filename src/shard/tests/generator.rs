@@ -1,4 +1,4 @@
-//! Writes scripts: deliveries of random commands, run on one shard as they are written.
+//! Generates test scripts: deliveries of random commands, run on a reference shard as they are generated.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,8 +19,7 @@ use crate::version::Version;
 
 use super::{Check, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key};
 
-/// Random ones for a sharper look at lending, those that draw, and those that name keys only while
-/// they run.
+/// Extra command templates: those that need loans, use randomness, or find their keys at run time.
 const EXTRA_COMMANDS: &[&str] = &[
     "SPOP k [n]",
     "SRANDMEMBER k n",
@@ -51,11 +50,10 @@ const EXTRA_COMMANDS: &[&str] = &[
     "EVAL_RO return{redis.call('type',KEYS[1]),redis.call('exists','a','b','c')} 1 k",
 ];
 
-/// The version of a key that is to be watched, until it is known.
+/// Placeholder for a watched key's version until it is known.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Makes a script, running the commands on one shard as it goes: what a transaction watches is
-/// known from there.
+/// Generates a script and runs it on the reference shard, which supplies the versions of watched keys.
 pub(super) struct Generator {
     rng: Rng,
     pub(super) script: Script,
@@ -64,11 +62,11 @@ pub(super) struct Generator {
     index: u64,
     /// Commands so far.
     commands: u64,
-    /// Written by a node with one shard, which notes no slots.
+    /// The log is as a single-shard node writes it, without slots.
     omits_slots: bool,
-    /// FLUSHALL and the like may occur; the row may not then.
+    /// FLUSHALL and similar commands may occur, in which case no sequence keys are written.
     flushing: bool,
-    /// Newest state of the group: even, a value; odd, none.
+    /// The latest state of the key group. Even: the keys have this value. Odd: they are deleted.
     epoch: u64,
     watched: Vec<(u64, Watched)>,
     parts: Vec<Part>,
@@ -130,7 +128,7 @@ impl Generator {
         self.commands
     }
 
-    /// The state as a checkpoint has it, in chunks.
+    /// The current state as checkpoint chunks.
     pub(super) fn image(&mut self) -> Vec<Vec<u8>> {
         let catalog = self.reference.first_chunk(0);
         let keyspace = &mut self.reference.keyspace;
@@ -150,7 +148,7 @@ impl Generator {
     pub(super) fn end_part(&mut self, commands: Range<usize>) {
         let mut local = std::mem::take(&mut self.local);
         local.origin = self.parts.len();
-        // What another node proposed is answered there.
+        // A batch that another node proposed gets no replies here.
         let is_remote = local.reads.is_empty() && self.rng.below(8) == 0;
         if is_remote {
             for caller in &local.callers {
@@ -197,7 +195,7 @@ impl Generator {
         }
     }
 
-    /// One command or a few that belong together.
+    /// Adds one command, or a few related ones.
     fn random_step(&mut self) {
         match self.rng.below(20) {
             0..=2 => self.write_group(),
@@ -263,7 +261,7 @@ impl Generator {
         self.script.sequence.push(number);
     }
 
-    /// All keys, three times: by the shards' cursors, one at random, and by KEYS.
+    /// Lists keys in three ways: SCAN on each shard, RANDOMKEY and KEYS.
     fn list_keys(&mut self) {
         let shards = self.script.shards;
         for shard in 0..shards {
@@ -318,7 +316,7 @@ impl Generator {
             queued.push(bytes);
         }
         if writes {
-            // What is in the log draws the same everywhere.
+            // Logged commands get the same random numbers on every replica.
             let random = checks.iter_mut().filter(|check| **check == Check::Count);
             random.for_each(|check| *check = Check::Same);
         }
@@ -404,7 +402,7 @@ fn check_of(spec: &Spec) -> Check {
     }
 }
 
-/// The slot that a node of several shards writes beside a command, as `node::dispatch` does.
+/// The slot that a multi-shard node logs with a command, as `node::dispatch` does.
 pub(super) fn slot_in_log(spec: &Spec, args: Args<'_>) -> u16 {
     if matches!(spec.route, Route::ReadAll(_) | Route::WriteAll(_)) {
         return mutation::MANY;

@@ -1,10 +1,9 @@
-//! Shards that work together in random order come to what one shard alone comes to.
+//! Checks that several shards, randomly interleaved, give the same results as a single shard.
 //!
-//! A seed makes a log: deliveries of random commands, transactions and reads. One shard runs it for
-//! reference. Then several shards get the same deliveries, each at its own pace, and the messages
-//! between them arrive in random order (of a pair of shards, in the order sent), while readers ask
-//! the shards directly. Replies and digests must be the same, everything must come to its end, and
-//! what readers see must fit one order of events in real time.
+//! A seed generates a log: deliveries of random commands, transactions and reads. One shard runs it as the reference.
+//! Then several shards get the same deliveries, each at its own pace, while readers send direct reads. Messages between
+//! shards arrive in random order, but FIFO for each pair. Replies and digests must match, all work must finish, and the
+//! direct reads must be linearizable.
 
 mod capture;
 mod compare;
@@ -31,17 +30,17 @@ use node::Node;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// Numbers from here on are direct reads; below, commands of the log.
+/// Request numbers from here on are direct reads; lower ones are commands in the log.
 const DIRECT: u64 = 1 << 40;
 
-/// Keys on many shards that are only ever written together, in a database of their own.
+/// Size of the *group*: keys on many shards that are always written together, in their own database.
 const GROUP: usize = 8;
 const GROUP_DB: u8 = 5;
 
-/// Keys that are made one after the other, each by a command of its own, in a database of theirs.
+/// Database of the *sequence*: keys that are created in order, one per command.
 const SEQUENCE_DB: u8 = 6;
 
-/// What is done with a command's reply.
+/// How a command's reply is compared with the reference.
 #[derive(Clone, Debug, PartialEq)]
 enum Check {
     /// The same bytes on any number of shards.
@@ -50,14 +49,14 @@ enum Check {
     Elements,
     /// A transaction, with the checks of its commands.
     Each(Vec<Check>),
-    /// As many elements, drawn at random: reads of two nodes do not draw the same.
+    /// The same number of elements. Random reads differ between nodes.
     Count,
-    /// One of so many parts of what the next [`Check::AllKeys`] answers.
+    /// A subset of the keys that the next [`Check::AllKeys`] returns.
     Scan,
-    /// One of the keys that the next [`Check::AllKeys`] answers.
+    /// One of the keys that the next [`Check::AllKeys`] returns.
     Key,
     AllKeys,
-    /// The count of keys made so far.
+    /// The number of sequence keys created so far.
     SequenceLength,
 }
 
@@ -65,11 +64,11 @@ struct Script {
     shards: usize,
     deliveries: Vec<Arc<Delivery>>,
     checks: BTreeMap<u64, Check>,
-    /// Which command made the row's key so many.
+    /// The number of the command that created each sequence key.
     sequence: Vec<u64>,
 }
 
-/// Replies by the number of their command, with the time they came; and digests.
+/// Replies by command number, with their arrival time; and digests.
 #[derive(Default)]
 struct Replies(
     HashMap<u64, (usize, Vec<u8>)>,
@@ -82,9 +81,9 @@ struct TestHost<'d> {
     shard: usize,
     time: usize,
     replies: &'d mut Replies,
-    /// Messages under way, by sender and receiver.
+    /// Messages in flight, by sender and receiver.
     channels: &'d mut [Vec<VecDeque<ShardMessage>>],
-    /// Commands that the turn still has room for.
+    /// Commands left in this iteration's budget.
     budget: usize,
 }
 
@@ -143,8 +142,7 @@ fn show(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace("\r\n", " ")
 }
 
-/// Runs the script on `shards`, which come to the replies and the digest of the one that ran it
-/// for reference.
+/// Runs the script on `shards` shards, and checks their replies and digest against the reference.
 fn run_and_compare(
     seed: u64,
     shards: usize,

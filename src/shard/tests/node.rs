@@ -1,4 +1,4 @@
-//! Several shards that run a script, and readers beside them.
+//! A test node: several shards that run a script, with concurrent direct readers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,23 +14,22 @@ use super::{
     Check, DIRECT, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key,
 };
 
-/// A reader that asks for one key after the other, the next when it knows the last.
+/// A client that reads the group's keys, one at a time.
 #[derive(Default)]
 struct Reader {
-    /// Number of the read under way, and what it asks for.
+    /// The number and key of the read in flight.
     in_flight: Option<(u64, usize)>,
     /// No older state of the group may be seen from here on.
     epoch: u64,
 }
 
-/// A look for a key of the row: which one, when it was asked for, whether it was there.
+/// A direct EXISTS of a sequence key: its request number, the key's index, and when it was sent.
 struct Probe {
     number: u64,
     index: usize,
     sent_at: usize,
 }
 
-/// Several shards at work.
 pub(super) struct Node {
     rng: Rng,
     pub(super) shards: Vec<Shard>,
@@ -39,7 +38,7 @@ pub(super) struct Node {
     /// Next delivery of each shard.
     next: Vec<usize>,
     router: Router,
-    /// The shards that need each delivery that some shard has got.
+    /// For each published delivery, the shards that need it.
     published: Vec<ShardSet>,
     time: usize,
     readers: Vec<Reader>,
@@ -72,7 +71,7 @@ impl Node {
         }
     }
 
-    /// Of all shards together.
+    /// The combined digest of all shards.
     pub(super) fn digest(&self) -> Digest {
         let mut sum = Digest::default();
         for shard in &self.shards {
@@ -93,7 +92,7 @@ impl Node {
         act(&mut self.shards[shard], &mut host)
     }
 
-    /// Lets things happen one by one until nothing can any more.
+    /// Runs random steps until no work is left.
     pub(super) fn run(&mut self, script: &Script) {
         let shards = self.shards.len();
         // Some shards are slow.
@@ -121,7 +120,7 @@ impl Node {
                         if let CaptureStep::End(result) = shard.capture_step(300) {
                             result.unwrap();
                         }
-                        // Old images may have held deliveries back.
+                        // Unwritten pre-images may have blocked deliveries.
                         shard.run(host);
                     });
                 }
@@ -198,7 +197,7 @@ impl Node {
             .for_each(|shard| shard.set_fences(Fences::new(shards)));
     }
 
-    /// Gives a shard a delivery that replaces its keyspace, and one turn.
+    /// Gives a shard a delivery, and runs one replacement step.
     pub(super) fn deliver(&mut self, shard: usize, delivery: Arc<Delivery>) {
         self.on(shard, |shard, host| {
             shard.deliver(delivery);
@@ -248,7 +247,7 @@ impl Node {
         });
     }
 
-    /// What readers learn must not be older than what they know.
+    /// Checks that each reader's reads are monotonic.
     fn check_reads(&mut self) {
         for reader in &mut self.readers {
             let Some((number, key)) = reader.in_flight else {
@@ -259,7 +258,7 @@ impl Node {
             };
             reader.in_flight = None;
             let seen = if bytes == b"$-1\r\n" {
-                // Gone, at some time from what is known on.
+                // The group was deleted, no earlier than the reader's last known state.
                 reader.epoch | 1
             } else {
                 let text = String::from_utf8_lossy(bytes);
@@ -274,7 +273,7 @@ impl Node {
         }
     }
 
-    /// Everything must have come to its end.
+    /// Checks that all work has finished.
     pub(super) fn check_end(&self, script: &Script) {
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);
@@ -297,8 +296,8 @@ impl Node {
         }
     }
 
-    /// A DBSIZE of the row that counts a key but not a later one: nobody may have missed the first
-    /// key after the later one was acknowledged.
+    /// If a DBSIZE counts a sequence key but not a later one, no read may miss the first key after the later one was
+    /// acknowledged.
     pub(super) fn check_sequence(&self, script: &Script) {
         let lengths = script
             .checks

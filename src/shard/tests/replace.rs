@@ -1,5 +1,5 @@
-//! Shards that fell behind are given another node's checkpoint, and go on behind it as if they had
-//! run all of the log: readers, loans and watched keys included.
+//! Lagging shards install another node's checkpoint, and continue as if they had applied the whole log. Covers readers,
+//! loans and watched keys.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::generator::Generator;
 use super::node::Node;
 use super::{run_and_compare, run_seeds};
 
-/// A checkpoint of these chunks, on its way to `shards` shards. The store has to stay meanwhile.
+/// Writes `chunks` as a checkpoint, and opens it for `shards` shards. The store must outlive the reader.
 pub(super) fn snapshot_reader(
     store: &Store,
     chunks: Vec<Vec<u8>>,
@@ -28,7 +28,7 @@ pub(super) fn snapshot_reader(
     store.snapshot_reader(shards).unwrap()
 }
 
-/// The delivery that puts a checkpoint at `index` in place of what the shards hold.
+/// A delivery that replaces the shards' state with a checkpoint at `index`.
 pub(super) fn replace_delivery(id: u64, index: u64, reader: SnapshotReader) -> Arc<Delivery> {
     Arc::new(Delivery {
         id,
@@ -75,7 +75,7 @@ fn shards_match_the_reference_after_a_checkpoint_install_at_length() {
     run_seeds(1000..3000, [1, 2, 4], run_seed);
 }
 
-/// One shard cannot take its part in: none shows the new state, and each says why it stops.
+/// If one shard cannot load its part, none exposes the new state, and each reports the reason.
 #[test]
 fn corrupt_checkpoint_stops_every_shard() {
     let dir = tempfile::tempdir().unwrap();

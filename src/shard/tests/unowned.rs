@@ -34,7 +34,7 @@ fn log_allowing_drop(seed: u64, shards: usize) -> Generator {
     generator
 }
 
-/// Runs the first `count` deliveries, as far as `node` has not.
+/// Runs those of the first `count` deliveries that `node` has not run yet.
 fn run(node: &mut Node, script: &Script, count: usize) {
     node.run(&Script {
         shards: script.shards,

@@ -1,5 +1,5 @@
-//! Clients that wait for keys on several shards, in random order: nothing is popped twice or for nobody,
-//! nobody waits while there is something for him, and every reply that was held back leaves.
+//! Blocking commands on randomly interleaved shards: no element is popped twice or lost, no client stays blocked while
+//! it could be served, and every held reply is sent.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use super::{NOW_MS, run_seeds};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}d", "e", "f"];
 
-/// What the clients of one node see.
+/// The replies, blocked clients and shard messages of the test node.
 #[derive(Default)]
 struct NodeIo {
     replies: HashMap<u64, Vec<u8>>,
-    /// Who waits, and with which shard.
+    /// The blocked clients, each with its shard and waiter id.
     waiting: BTreeMap<u64, (usize, WaiterId)>,
     channels: Vec<Vec<VecDeque<ShardMessage>>>,
 }
 
-/// The hall as one shard reaches it.
+/// One shard's access to the [`NodeIo`].
 struct WaitHost<'h> {
     io: &'h mut NodeIo,
     shard: usize,
-    /// Commands that the turn still has room for.
+    /// Commands left in this iteration's budget.
     budget: usize,
 }
 
@@ -105,7 +105,7 @@ struct Node {
     /// Requests by the number of their client, and elements pushed so far.
     requests: BTreeMap<u64, Vec<String>>,
     pushed: u64,
-    /// Commands whose outcome nobody knew, and that were logged all the same.
+    /// The number of commands that failed as uncertain but were logged.
     unknown: usize,
 }
 
@@ -137,7 +137,7 @@ impl Node {
         act(&mut self.shards[shard], &mut host);
     }
 
-    /// A client asks for something.
+    /// Adds a random client request to a batch.
     fn send_request(&mut self) {
         let mut key = || KEYS[self.rng.below(KEYS.len())];
         let (one, other) = (key(), key());
@@ -160,7 +160,7 @@ impl Node {
         let spec = by_name(words[0].to_lowercase().as_bytes()).unwrap();
         let core = self.rng.below(self.shards.len());
         let batch = &mut self.batches[core];
-        // It may only ask whether it has to wait.
+        // A blocking command may be sent as a read, which only checks whether it must block.
         let read = spec.waits.is_some() && self.rng.below(2) == 0;
         let out = match read {
             true => &mut batch.local.reads,
@@ -180,7 +180,7 @@ impl Node {
         self.requests.insert(number, words);
     }
 
-    /// The shards propose what runs for those that were called. Some of it is refused.
+    /// Proposes the retries of woken waiters, and rejects some of them.
     fn propose_retries(&mut self, is_paused: bool) {
         for shard in 0..self.shards.len() {
             while let Some(retry) = self.shards[shard].next_retry(is_paused) {
@@ -193,7 +193,7 @@ impl Node {
                         self.on(shard, |one, host| {
                             one.retry_rejected(retry.waiter, Some(error), host);
                         });
-                        // It is in the log all the same, and nobody here knows it.
+                        // The command is logged anyway, without this node's knowledge.
                         let commands = retry.command.to_vec();
                         let local = BatchOrigin::default();
                         self.unknown += 1;
@@ -213,7 +213,7 @@ impl Node {
         }
     }
 
-    /// Brings what all cores have into the log.
+    /// Logs the batches of all cores.
     fn log_batches(&mut self) {
         let batches = std::mem::take(&mut self.batches);
         self.batches = (0..self.shards.len()).map(|_| Batch::default()).collect();
@@ -248,7 +248,7 @@ impl Node {
         }));
     }
 
-    /// A client that waits leaves, or its time is over.
+    /// Ends a random wait by disconnect, timeout or `CLIENT UNBLOCK`.
     fn end_one(&mut self) {
         let waiting: Vec<_> = self.io.waiting.values().copied().collect();
         if !waiting.is_empty() {
@@ -262,7 +262,7 @@ impl Node {
         }
     }
 
-    /// One thing happens somewhere. Answers whether anything could.
+    /// Runs one random step. Returns false if none is possible.
     fn step(&mut self) -> bool {
         let shards = self.shards.len();
         let lagging = (0..shards).filter(|shard| self.next[*shard] < self.stream.len());
@@ -298,7 +298,6 @@ impl Node {
         true
     }
 
-    /// Lets everything happen that can.
     fn run_until_idle(&mut self) {
         loop {
             while self.step() {}
@@ -315,7 +314,7 @@ impl Node {
         }
     }
 
-    /// Elements in the lists of database 0, by key; and those of database 1, which nobody waits for.
+    /// The list lengths in database 0 by key, and the elements in databases 0 and 1.
     fn lists(&self) -> (BTreeMap<String, usize>, BTreeSet<String>) {
         let (mut lengths, mut elements) = (BTreeMap::new(), BTreeSet::new());
         for (db, key) in [0, 1].into_iter().flat_map(|db| KEYS.map(|key| (db, key))) {
@@ -361,7 +360,7 @@ impl Node {
             }
         }
         let lost = self.pushed as usize - seen.len();
-        // Each may have taken two.
+        // Each uncertain command may have popped two elements.
         assert!(lost <= 2 * self.unknown, "{lost} lost of {}", self.pushed);
         for shard in &self.shards {
             assert_eq!(shard.fault(), None);

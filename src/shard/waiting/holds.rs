@@ -1,4 +1,4 @@
-//! Replies that wait until those that their commands called are answered.
+//! Holds a command's reply until the waiters that it woke have been served.
 
 use std::collections::HashMap;
 
@@ -7,21 +7,21 @@ use crate::shard::delivery::{Caller, CommandId};
 
 use super::HoldId;
 
-/// A reply on its way to a client.
+/// An encoded reply that has not been sent yet.
 pub struct HeldReply {
     pub origin: usize,
     pub caller: Caller,
     pub bytes: Vec<u8>,
-    /// Where in the log that was written which ended a wait.
+    /// The log index of the write that ended the wait.
     pub index: Option<u64>,
-    /// Who waits until it has left.
+    /// The holds to release once this reply is sent.
     pub holds: Vec<HoldId>,
 }
 
-/// What follows once all are answered.
+/// The action to take when a hold's count reaches zero.
 pub enum OnRelease {
     Reply(HeldReply),
-    /// The shard that waits for it is told.
+    /// Release the same command's hold on this shard.
     Notify(usize),
 }
 
@@ -30,12 +30,12 @@ struct Hold {
     on_release: Option<OnRelease>,
 }
 
-/// What waits, by the command's place; of a waiter's command, by that of its first.
+/// Reference-counted holds by command id. A waiter's retry uses the waiter's id.
 #[derive(Default)]
 pub struct Holds(HashMap<CommandId, Hold>);
 
 impl Holds {
-    /// One more is waited for with what follows the command at `id`.
+    /// Increments the hold `id`, creating it if needed.
     pub fn add(&mut self, id: CommandId) {
         let hold = self.0.entry(id).or_insert(Hold {
             count: 0,
@@ -44,14 +44,14 @@ impl Holds {
         hold.count += 1;
     }
 
-    /// Says what follows, while something is waited for.
+    /// Sets the action of the hold `id`, if that exists.
     pub fn set_on_release(&mut self, id: CommandId, on_release: OnRelease) {
         if let Some(hold) = self.0.get_mut(&id) {
             hold.on_release = Some(on_release);
         }
     }
 
-    /// One that was waited for is answered. Behind the last, gives what follows.
+    /// Decrements the hold `id`. Returns its action when the count reaches zero.
     pub fn release(&mut self, id: CommandId) -> Option<OnRelease> {
         let hold = self.0.get_mut(&id)?;
         hold.count -= 1;
@@ -70,7 +70,7 @@ impl Holds {
         self.0.is_empty()
     }
 
-    /// Has the reply that waits at `id` be an error.
+    /// Replaces the reply held at `id` with `error`.
     pub fn fail(&mut self, id: CommandId, error: &Error) {
         let hold = self.0.get_mut(&id);
         if let Some(OnRelease::Reply(reply)) = hold.and_then(|hold| hold.on_release.as_mut()) {

@@ -1,32 +1,32 @@
 //! Clients that wait for keys (`BLPOP`, `XREAD BLOCK`), on the node that has their connections.
 //!
-//! A command that may wait runs like any other, on every replica. Where it answers null, the shard that
-//! ran it for a client of its own node keeps a waiter: the shard is the waiter's home. Nothing of that is
-//! in the log. When a key gets a value that may serve somebody, the first in its line is called: its
-//! command is proposed again, and at its new place in the log it finds something or waits on.
+//! A blocking command runs like any other, on every replica. If it returns null, the shard that ran it on the client's
+//! node registers a waiter, and is that waiter's *home* shard. Waiters are not in the log. When a key gets a value that
+//! can serve a waiter, the first one in its queue is woken: its command is proposed again, and this *retry* either
+//! succeeds or keeps waiting.
 //!
 //! ```text
-//! BLPOP a b 0   finds nothing -> stands in the lines of a and of b
-//! LPUSH b x     changes b     -> calls the first in b's line, and keeps its own reply back
-//! BLPOP a b 0   proposed for the waiter, pops x -> leaves both lines; both replies go out
+//! BLPOP a b 0   finds nothing -> joins the queues of a and b
+//! LPUSH b x     changes b     -> wakes the first waiter on b, and holds its own reply
+//! BLPOP a b 0   the retry pops x -> leaves both queues; both replies are sent
 //! ```
 //!
 //! Invariants
-//! - A waiter stands in the lines from its command's own place in the log on: no push between "empty" and
-//!   "I wait" is missed. A key of another shard is on loan meanwhile, and its way home carries the word.
-//! - Waiters are named by the place of their first command. So a line is in the order of coming, and who
-//!   was called in vain keeps its place.
-//! - Behind each change of a key, as many of its line are called as its value may serve.
-//! - A consumer of a group is also called when its group is gone. One that claims idle entries has a timer, which a
-//!   change of the key brings forward where an entry may become idle earlier.
-//! - A waiter whose command is under way stays until that has come back: its time may be over by then, but
-//!   what was popped for it finds it.
-//! - The reply of a command waits until those that it called are answered, or wait on. So a chain of
-//!   `BLMOVE`s has moved on before whoever set it off hears of it. Waiters of other nodes are not waited for.
-//! - Where nobody waits, a command costs one test more.
+//! - A waiter is queued at its command's log position, so it misses no push. A key of another shard is on loan at that
+//!   point, and the queue update travels back with the key.
+//! - A waiter's id is the position of its first command. So queues are in arrival order, and a waiter whose retry finds
+//!   nothing keeps its position.
+//! - After each change of a key, as many waiters are woken as its value can serve.
+//! - A group's consumer is also woken when the group is deleted. A consumer that claims idle entries has a timer, which
+//!   a change of the key brings forward if an entry may become idle earlier.
+//! - A waiter with a retry in flight stays until the retry is applied, even past its timeout, so that a popped element
+//!   reaches its client.
+//! - A command's reply is held until the waiters that it woke are served or block again. So a chain of `BLMOVE`s
+//!   completes before the client that triggered it gets its reply. Waiters on other nodes do not hold replies.
+//! - Without waiters, the cost per command is one extra branch.
 //!
-//! Here is what a shard knows of them. What it does: `blocking.rs` where commands run, `wakeup.rs` in
-//! between. Not done here: proposing (`node/request/blocking.rs`).
+//! This module holds the state. The logic is in `shard/blocking.rs` (while commands run) and `shard/wakeup.rs` (between
+//! commands). `node/request/blocking.rs` proposes the retries.
 
 mod holds;
 mod queues;
@@ -45,77 +45,77 @@ pub use waiters::{DEMOTED, UnblockReason, Waiter, WaiterRetry, WaiterStage, Wait
 /// A database and a key.
 pub type Key = (u8, Vec<u8>);
 
-/// What a shard knows of those who wait.
+/// A shard's state for blocked clients.
 #[derive(Default)]
 pub struct WaitState {
     pub queues: WaitQueues,
-    /// Those whose home is here.
+    /// The waiters whose home is this shard.
     pub waiters: Waiters,
     pub holds: Holds,
-    /// What other shards told, until the next chance to act on it.
+    /// Messages from other shards that are not handled yet.
     pub inbox: Vec<WaitMessage>,
-    /// Keys to be looked at that were lent when it was time for that.
+    /// Keys that could not be checked for waiters yet, because they were lent.
     pub unchecked: Vec<Key>,
-    /// Shards that lent their keys to the command that runs now, and whether somebody waits there.
+    /// The shards that lent keys to the current command, and whether each has waiters.
     pub lenders: Vec<(usize, bool)>,
-    /// What they are to be told.
+    /// The update to send to those lenders.
     pub update: Option<Arc<WaitUpdate>>,
 }
 
-/// What may serve somebody who waits.
+/// Changed keys that may unblock a waiter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadyKeys {
     Key(u8, Vec<u8>),
-    /// Any key of it.
+    /// Any key of this database.
     Database(u8),
 }
 
-/// A command whose reply waits for those that it called: where it ran, and its place.
+/// Identifies the hold on the reply of a command that woke waiters: its shard and its command.
 #[derive(Debug, Clone, Copy)]
 pub struct HoldId {
     pub shard: usize,
     pub id: CommandId,
 }
 
-/// A waiter's place in the lines of its keys.
+/// A waiter's entry in the wait queues of its keys.
 #[derive(Debug, Clone)]
 pub struct WaiterPosition {
     pub waiter: WaiterId,
     pub home: usize,
     pub spec: &'static Spec,
     pub keys: Arc<[Key]>,
-    /// Which line it is, see [`Waits::queue`](crate::command::Waits::queue).
+    /// Selects the queue; see [`Waits::queue`](crate::command::Waits::queue).
     pub queue_name: Arc<[u8]>,
-    /// It claims pending entries that are idle for so long.
+    /// Set if the waiter claims pending entries that have been idle this long.
     pub min_idle_ms: Option<u64>,
-    /// It stands there, and is not called; else it leaves.
+    /// True adds the waiter to the queues, as not woken. False removes it.
     pub is_queued: bool,
 }
 
-/// What a command tells the shards whose keys it had on loan.
+/// A command's effect on the wait queues. Also sent to the shards that lent it keys.
 #[derive(Debug, Default)]
 pub struct WaitUpdate {
     pub position: Option<WaiterPosition>,
-    /// What it changed.
+    /// The keys that the command changed.
     pub ready: Vec<ReadyKeys>,
-    /// Waits until all that are called for this have been answered.
+    /// The hold to release once all waiters woken by this update are served.
     pub hold: Option<HoldId>,
 }
 
-/// What shards tell each other of those who wait.
+/// A message between shards about blocked clients.
 #[derive(Debug)]
 pub enum WaitMessage {
     Update(Arc<WaitUpdate>),
-    /// A waiter leaves the lines.
+    /// Removes a waiter from the queues.
     Dequeue(WaiterPosition),
-    /// To its home: a waiter is called.
+    /// Wakes a waiter. Sent to its home shard.
     Wake(WaiterId, Wake, Option<HoldId>),
-    /// All that the sender called for the command with this place have been answered.
+    /// Decrements this command's hold: the waiters that the sender woke for it have been served.
     ReleaseHold(CommandId),
 }
 
 impl WaitState {
-    /// Whether somebody may wait for what a command changes.
+    /// Whether this shard or a lender has waiters.
     #[inline]
     pub fn may_have_waiters(&self) -> bool {
         !self.queues.is_empty() || self.lenders.iter().any(|lender| lender.1)
@@ -126,28 +126,28 @@ impl WaitState {
         self.queues.has_group_readers() || self.lenders.iter().any(|lender| lender.1)
     }
 
-    /// Whether somebody waits for a key of this shard.
+    /// Whether a client is blocked on a key of this shard.
     pub fn has_waiters(&self) -> bool {
         !self.queues.is_empty()
     }
 
-    /// The command that runs next has keys of these shards on loan; somebody may wait there.
+    /// Records the shards that lent keys to the next command, and whether each has waiters.
     pub fn set_lenders(&mut self, lenders: Vec<(usize, bool)>) {
         self.lenders = lenders;
     }
 
-    /// What they are to be told behind it.
+    /// Takes the update for the lenders, after the command has run.
     pub fn take_update(&mut self) -> Option<Arc<WaitUpdate>> {
         self.lenders.clear();
         self.update.take()
     }
 
-    /// Keys are home, with this word. It counts from here on, see `handle_wait_messages`.
+    /// Queues the update that came with returned keys, for `handle_wait_messages`.
     pub fn receive_update(&mut self, update: Option<Arc<WaitUpdate>>) {
         self.inbox.extend(update.map(WaitMessage::Update));
     }
 
-    /// Takes what another shard told.
+    /// Queues a message from another shard.
     pub fn receive(&mut self, message: WaitMessage) {
         self.inbox.push(message);
     }

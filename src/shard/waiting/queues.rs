@@ -1,4 +1,4 @@
-//! Who waits for which key, in the order of coming.
+//! Per-key queues of blocked clients, in arrival order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use crate::value::ValueRef;
 
 use super::{Key, WaiterPosition};
 
-/// The lines of a shard's keys. None is empty.
+/// The wait queues of a shard's keys. Empty queues are removed.
 #[derive(Default)]
 pub struct WaitQueues {
     by_key: HashMap<Key, Vec<WaitQueue>>,
-    /// How many of them are of consumer groups.
+    /// The number of queues that belong to consumer groups.
     group_queues: usize,
 }
 
-/// When, and to what end, the command of a waiter runs again.
+/// When and how a waiter's command is retried.
 #[derive(Debug, Clone)]
 pub enum Wake {
     Now,
     /// Now, and the wait ends with this error unless the command has another reply.
     Fail(Error),
-    /// In so many ms at the latest.
+    /// Within this many milliseconds.
     After(u64),
 }
 
@@ -33,14 +33,14 @@ pub enum Wake {
 struct Claimant {
     home: usize,
     min_idle_ms: u64,
-    /// Its timer covers entries that were delivered from this Unix time on, as far as this line has told it.
+    /// The waiter's timer covers entries delivered at or after this Unix time, as far as this queue has set it.
     covered_ms: u64,
 }
 
-/// Those who wait for one key with commands of one family, each with its home.
+/// The clients blocked on one key by commands of one family, each with its home shard.
 struct WaitQueue {
     family: Group,
-    /// What tells it from others of the family, see [`BlockingSpec::queue`].
+    /// Distinguishes queues of the same family; see [`BlockingSpec::queue`].
     name: Arc<[u8]>,
     waits: &'static BlockingSpec,
     waiting: BTreeMap<WaiterId, usize>,
@@ -49,7 +49,7 @@ struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// Wakes the claimants that are not called, where an entry may be idle before their timers end.
+    /// Wakes the claimants, or brings their timers forward, if an entry may become idle before they fire.
     fn wake_claimants(
         &mut self,
         value: Option<ValueRef<'_>>,
@@ -59,7 +59,7 @@ impl WaitQueue {
         let Some(reader) = reader.filter(|_| !self.claimants.is_empty()) else {
             return;
         };
-        // A new entry is about to be delivered to somebody, and nobody is woken for that.
+        // Count from now at the latest: a new entry is about to be delivered, which triggers no wakeup.
         let now_ms = clock::now_ms();
         let since_ms =
             (reader.pending_since_ms)(value, &self.name).map_or(now_ms, |ms| ms.min(now_ms));
@@ -86,19 +86,19 @@ impl WaitQueues {
         self.group_queues > 0
     }
 
-    /// How many keys are waited for.
+    /// The number of keys with waiters.
     pub fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    /// Keys that are waited for, of one database or of all.
+    /// The keys with waiters, in one database or in all.
     pub fn keys(&self, db: Option<u8>) -> Vec<Key> {
         let keys = self.by_key.keys();
         let selected = keys.filter(|key| db.is_none_or(|db| db == key.0));
         selected.cloned().collect()
     }
 
-    /// Gives a waiter its place, the same one where it was called in vain.
+    /// Queues a waiter. After a retry that found nothing, it gets its old position back.
     pub fn enqueue(&mut self, key: &Key, position: &WaiterPosition, waits: &'static BlockingSpec) {
         let (family, waiter) = (position.spec.group, position.waiter);
         let queues = self.by_key.entry(key.clone()).or_default();
@@ -129,7 +129,7 @@ impl WaitQueues {
         }
     }
 
-    /// Takes a waiter out. Answers whether it was called, so that the next may have to be.
+    /// Removes a waiter. Returns whether it had been woken, in which case the next one may need waking.
     pub fn dequeue(&mut self, key: &Key, waiter: WaiterId) -> bool {
         let Some(queues) = self.by_key.get_mut(key) else {
             return false;
@@ -149,10 +149,10 @@ impl WaitQueues {
         was_woken
     }
 
-    /// Whom to call now that the key has this value, or none, with their homes.
+    /// Selects the waiters to wake for the key's current `value`, and returns them with their home shards.
     ///
-    /// Those who are called at once have one home, which proposes them in their order. The next ones
-    /// are called when these leave.
+    /// Waiters that are woken together share a home shard, which proposes their retries in order. The next ones are
+    /// woken when these leave the queue.
     pub fn wake(&mut self, key: &Key, value: Option<ValueRef<'_>>) -> Vec<(WaiterId, usize, Wake)> {
         let mut wakeups = Vec::new();
         for queue in self.by_key.get_mut(key).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! The waiters whose home is a shard: whom to answer, what to run again, and until when.
+//! The blocked clients of a home shard: their callers, commands to retry, and deadlines.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,69 +11,68 @@ use crate::slot::Placement;
 
 use super::{HoldId, Key, WaiterPosition};
 
-/// A client that waits.
+/// A blocked client.
 pub struct Waiter {
     pub origin: usize,
     pub caller: Caller,
     pub spec: &'static Spec,
-    /// What runs again, as a mutation.
+    /// The command to retry, as a mutation.
     pub command: Arc<[u8]>,
     pub keys: Arc<[Key]>,
     pub queue_name: Arc<[u8]>,
     /// See [`WaiterPosition::min_idle_ms`].
     pub min_idle_ms: Option<u64>,
-    /// The cluster followed no other server then. If it begins to, the wait ends.
+    /// The cluster was not a replica when the wait started. If it becomes one, the wait ends.
     pub started_on_primary: bool,
-    /// Level of what is written for it; `None`: the server's.
+    /// The durability level of retries; `None` for the server's default.
     pub level: Option<Durability>,
-    /// On the steady clock; `None`: for ever.
+    /// On the steady clock; `None` without a timeout.
     pub deadline_ms: Option<u64>,
-    /// When its command may find something though no key has changed, on the steady clock.
+    /// When to retry even if no key has changed, on the steady clock.
     pub retry_at_ms: Option<u64>,
     pub stage: WaiterStage,
-    /// Who waits until this one is answered, or waits on.
+    /// The holds to release when this waiter is served or blocks again.
     pub holds: Vec<HoldId>,
-    /// Its wait ends in this way as soon as its command has come back.
+    /// If set, the wait ends for this reason when the next retry finds nothing.
     pub unblock_reason: Option<UnblockReason>,
-    /// Runs of its command that every voter was to have on its disk, less those of which it was told how that
-    /// ended: a shard may be behind.
+    /// Applied retries that need every voter's ack, minus the ack results received. Negative if the shard lags.
     pub unconfirmed: isize,
-    /// Why one of them may not be there.
+    /// The error if one of those retries may not be on every voter's disk.
     pub ack_error: Option<Error>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaiterStage {
     Blocked,
-    /// Its command is to be proposed.
+    /// A retry is to be proposed.
     Woken,
     InFlight,
 }
 
-/// How a wait ends without a key.
+/// Why a wait ends without being served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnblockReason {
     TimedOut,
-    /// `CLIENT UNBLOCK`: whether with an error, who asked and under which number.
+    /// `CLIENT UNBLOCK`: whether to reply with an error, and the requester's core and request number.
     Unblocked(bool, (usize, u64)),
-    /// The client leaves, and hears nothing more.
+    /// The client has disconnected, and gets no reply.
     Disconnected,
-    /// Its command cannot be carried out, or nobody knows whether it was.
+    /// The command cannot run, or its outcome is unknown.
     Failed(Error),
     /// Another group serves its keys now.
     Moved(Placement),
 }
 
-/// What a client is told whose wait was ended with an error.
+/// The reply after `CLIENT UNBLOCK ... ERROR`.
 const UNBLOCKED: Error = Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
-/// What a waiting client is told when the cluster begins to follow another server.
+/// The reply to a blocked client when the cluster becomes a replica of another server.
 pub const DEMOTED: Error = Error::fixed(
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
 );
 
 impl UnblockReason {
-    /// What the client is told.
+    /// The reply to the client, if it gets one.
     pub fn reply(&self) -> Option<Reply<'static>> {
         match self {
             UnblockReason::TimedOut | UnblockReason::Unblocked(false, _) => Some(Reply::NullArray),
@@ -85,7 +84,7 @@ impl UnblockReason {
 }
 
 impl Waiter {
-    /// Its place in the lines, which it takes or leaves.
+    /// The queue entry that adds or removes this waiter.
     pub fn position(&self, waiter: WaiterId, home: usize, is_queued: bool) -> WaiterPosition {
         WaiterPosition {
             waiter,
@@ -98,7 +97,7 @@ impl Waiter {
         }
     }
 
-    /// How its wait ends now that its command has come back with nothing, if it does.
+    /// Why the wait ends after a retry that found nothing; `None` if it continues.
     pub fn take_unblock_reason(&mut self, now_ms: u64) -> Option<UnblockReason> {
         let timed_out = self
             .deadline_ms
@@ -109,30 +108,28 @@ impl Waiter {
     }
 }
 
-/// The command of a waiter that was called, to be proposed.
+/// A woken waiter's command, ready to be proposed.
 pub struct WaiterRetry {
     pub waiter: WaiterId,
-    /// Its client.
     pub caller: Caller,
     pub command: Arc<[u8]>,
     pub is_read: bool,
     pub level: Option<Durability>,
 }
 
-/// The waiters of one shard. What a client may wait with is one command, so their number is bounded by
-/// that of the clients.
+/// The waiters of one shard. A client blocks on one command at a time, so the number of clients bounds their number.
 #[derive(Default)]
 pub struct Waiters {
     all: HashMap<WaiterId, Waiter>,
-    /// Those that do not wait for ever, by the end of their time.
+    /// Waiters with a timeout, ordered by deadline.
     deadlines: BTreeSet<(u64, WaiterId)>,
-    /// Those whose command is to run again at a certain time.
+    /// Waiters with a retry timer, ordered by its time.
     retry_timers: BTreeSet<(u64, WaiterId)>,
-    /// To be proposed, in this order. Some may have left, or were proposed.
+    /// Waiters to retry, in order. May contain ids that were since removed or proposed.
     woken: VecDeque<WaiterId>,
-    /// To be proposed before those once clients are not paused any more.
+    /// Waiters to retry first when `CLIENT PAUSE` ends.
     postponed: VecDeque<WaiterId>,
-    /// Whether one was added that [`Waiter::started_on_primary`], since [`Waiters::take_demoted`].
+    /// Whether a waiter with [`Waiter::started_on_primary`] was added since [`Waiters::take_demoted`].
     any_on_primary: bool,
 }
 
@@ -146,12 +143,12 @@ impl Waiters {
         self.all.insert(id, waiter);
     }
 
-    /// Whether [`Waiters::take_demoted`] may name somebody.
+    /// Whether [`Waiters::take_demoted`] may return any waiter.
     pub fn any_on_primary(&self) -> bool {
         self.any_on_primary
     }
 
-    /// Those that began to wait before the cluster followed another server.
+    /// The waiters that blocked before the cluster became a replica.
     pub fn take_demoted(&mut self) -> Vec<WaiterId> {
         self.any_on_primary = false;
         let demoted = self.all.iter().filter(|(_, one)| one.started_on_primary);
@@ -167,7 +164,7 @@ impl Waiters {
         }
     }
 
-    /// Has the command of a waiter run again at this time at the latest.
+    /// Schedules a retry for no later than `retry_at_ms`.
     pub fn retry_by(&mut self, id: WaiterId, retry_at_ms: u64) {
         let before = self.all.get(&id).and_then(|waiter| waiter.retry_at_ms);
         self.set_retry_timer(
@@ -195,7 +192,7 @@ impl Waiters {
         Some(waiter)
     }
 
-    /// Has the command of a waiter run again at this time, and not at the one that was set before.
+    /// Replaces or clears a waiter's retry timer.
     pub fn set_retry_timer(&mut self, id: WaiterId, retry_at_ms: Option<u64>) {
         if let Some(waiter) = self.all.get_mut(&id) {
             let before = std::mem::replace(&mut waiter.retry_at_ms, retry_at_ms);
@@ -207,22 +204,22 @@ impl Waiters {
         }
     }
 
-    /// Calls a waiter, unless that was done. Answers whether it is there, so that `hold` will be told.
+    /// Wakes a waiter, unless a retry is in flight. Returns whether the waiter exists, and so will release `hold`.
     pub fn wake(&mut self, id: WaiterId, hold: Option<HoldId>) -> bool {
         let Some(waiter) = self.all.get_mut(&id) else {
             return false;
         };
         waiter.holds.extend(hold);
         if waiter.stage != WaiterStage::InFlight {
-            // Perhaps once more: it may have been postponed when nobody waited for it.
+            // Queue it even if it is already woken: it may have been postponed while it held no reply.
             waiter.stage = WaiterStage::Woken;
             self.woken.push_back(id);
         }
         true
     }
 
-    /// The next command to be proposed. It is under way from now on. While clients are paused, only what a
-    /// command of this node has brought about: it was let in before, and its client waits for that.
+    /// Takes the next retry to propose, and marks it as in flight. During `CLIENT PAUSE`, only retries that hold a
+    /// local command's reply are taken: that command was admitted before the pause.
     pub fn next_retry(&mut self, is_paused: bool) -> Option<WaiterRetry> {
         if !is_paused && !self.postponed.is_empty() {
             self.postponed.append(&mut self.woken);
@@ -249,13 +246,13 @@ impl Waiters {
         }
     }
 
-    /// When the first one's time is over, or its command is to run again, on the steady clock.
+    /// The earliest deadline or retry time, on the steady clock.
     pub fn first_due_ms(&self) -> Option<u64> {
         let (due, retry) = (self.deadlines.first(), self.retry_timers.first());
         due.into_iter().chain(retry).map(|first| first.0).min()
     }
 
-    /// Calls those whose command is to run again by now.
+    /// Wakes the waiters whose retry timer is due.
     pub fn wake_due(&mut self, now_ms: u64) {
         while let Some((retry_at_ms, id)) = self.retry_timers.first().copied()
             && retry_at_ms <= now_ms
@@ -265,12 +262,12 @@ impl Waiters {
         }
     }
 
-    /// Those that do not wait for ever.
+    /// The number of waiters that have a timeout.
     pub fn with_timeout(&self) -> usize {
         self.deadlines.len()
     }
 
-    /// A waiter whose time is over. It is not named a second time.
+    /// Returns a waiter that has timed out. Each is returned only once.
     pub fn pop_timed_out(&mut self, now_ms: u64) -> Option<WaiterId> {
         let is_due = self
             .deadlines

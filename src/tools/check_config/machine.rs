@@ -80,14 +80,14 @@ pub fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     addresses.next().ok_or(ErrorKind::AddrNotAvailable.into())
 }
 
-/// Whether an address can be bound once nobody else listens there.
+/// Whether an address can be bound if it is not in use.
 pub fn can_listen(address: SocketAddr) -> io::Result<()> {
     let ip = address.ip().to_canonical();
     let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
     let is_local = ip.is_unspecified()
         || (ip.is_ipv4() && ip.is_loopback())
         || sysctl(&format!("{family}/ip_nonlocal_bind")) == Some(1)
-        // Without the list, nothing speaks against it.
+        // If the interfaces cannot be listed, assume that the address is local.
         || interface_addresses().is_none_or(|all| all.contains(&ip));
     if !is_local {
         return error(libc::EADDRNOTAVAIL);

@@ -1,4 +1,4 @@
-//! `quorate check-config`: what start-up would refuse, found without starting.
+//! `quorate check-config`: reports the errors that start-up would, without starting.
 //!
 //! Nothing is bound, locked, created or changed, so it can run beside the node. The checks call start-up's own
 //! functions where those have no side effects. `machine.rs` predicts the other failures, and the tests compare its
@@ -103,7 +103,7 @@ fn text(error: Fatal) -> String {
     error.to_string()
 }
 
-/// What a node would log, and run nevertheless.
+/// The warnings that a node would log at start-up.
 fn warnings(config: &Config) -> Vec<String> {
     let mut warnings = config.notices().to_vec();
     if let Some(path) = config.pid_file()

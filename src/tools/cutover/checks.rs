@@ -23,7 +23,7 @@ impl Refusal {
     }
 }
 
-/// Checks that the source is a master, and that the target follows its current history.
+/// Checks that the source is a master, and that the target replicates its current history.
 ///
 /// # Errors
 /// The first condition that does not hold.
@@ -57,7 +57,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
     if target_id.is_empty() {
         return permanent("the target does not report a replication id: upgrade it".into());
     }
-    // The histories have a common beginning, but the same offset may mean different data in each.
+    // The histories have a common prefix, but the same offset may mean different data in each.
     if target_id != source_id && target_id == source.text("master_replid2") {
         return Err(Refusal::Transient(format!(
             "the source was promoted or restarted, and the target, a replica of {master}, still has its \
@@ -76,7 +76,7 @@ pub fn check_history(source: &Info, target: &Info) -> Result<(), Refusal> {
 /// Checks that the replication link is up. Only the leader of the target knows its end of it.
 ///
 /// # Errors
-/// It is down at either end.
+/// If the link is down at either end.
 pub fn check_link(source: &Info, leader: Option<&Info>) -> Result<(), Refusal> {
     let reason = match leader {
         Some(leader) if leader.text("quorate_source_link") != "up" => {
@@ -112,7 +112,7 @@ pub fn dropped_writes(target: &Info) -> Vec<String> {
     lines.collect()
 }
 
-/// Nothing is evicted or refused while a cluster follows, so it may hold more than it can keep.
+/// Nothing is evicted or refused while a cluster replicates a source, so it may hold more than it can keep.
 pub fn over_memory_limit(memory: &Info) -> Option<String> {
     let limits = ["maxmemory", "maxmemory_smallest"].map(|name| memory.number(name).unwrap_or(0));
     let limit = limits.into_iter().filter(|limit| *limit > 0).min()?;

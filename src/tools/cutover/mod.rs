@@ -62,7 +62,7 @@ struct Cutover {
     allows_partial: bool,
 }
 
-/// Both sides at the time of a check.
+/// The state of both servers at the time of a check.
 struct CheckResult {
     replication_id: String,
     source_offset: u64,
@@ -218,7 +218,7 @@ impl Cutover {
         })
     }
 
-    /// What the source lacks itself, as one master of a Redis Cluster.
+    /// Describes the keys that the source lacks if it is one of several masters of a Redis Cluster.
     fn other_shards(&mut self) -> Result<Option<String>, String> {
         if self.source.info("cluster")?.is_cluster() != Some(true) {
             return Ok(None);
@@ -266,7 +266,7 @@ impl Cutover {
         })
     }
 
-    /// Lifts the pause, and adds the outcome to the reason for that.
+    /// Lifts the pause. Returns `reason`, extended with whether that worked.
     fn abort(&self, reason: &str) -> String {
         let source = &self.source.endpoint;
         // The first connection may be broken, or owe a reply.
@@ -294,7 +294,7 @@ impl Cutover {
             Ok(Reply::Error(reason)) | Err(reason) => reason,
             Ok(_) => return Ok(()),
         };
-        // It may have run: then writes at the source would be lost.
+        // The switch may have happened, so keep the pause: new writes at the source would be lost.
         let (source, target) = (&self.source.endpoint, &self.target.endpoint);
         Err(format!(
             "{reason}\nIt is unknown whether {target} takes writes. Repeat REPLICAOF NO ONE there until it answers, \

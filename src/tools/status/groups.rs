@@ -1,4 +1,4 @@
-//! The groups of a partitioned cluster: each is asked and judged as a cluster of one group is.
+//! Status of a partitioned cluster: each group is probed and evaluated like a cluster of one group.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ pub struct Group {
     pub report: Report,
 }
 
-/// What a group says of itself. Unlike a node's map, that can contradict the other groups.
+/// The state that a group reports for itself. Unlike a node's map, it can contradict the other groups.
 pub struct Claim {
-    /// `None` while it waits for them.
+    /// `None` while the group waits for its slots.
     slots: Option<SlotRange>,
     is_split_undecided: bool,
     catalog_digest: String,
@@ -40,7 +40,7 @@ impl Claim {
     }
 }
 
-/// What is needed to ask a group.
+/// The context for probing a group.
 struct GroupProber<'s> {
     server: &'s Endpoint,
     probes: &'s ProbeResults,
@@ -49,7 +49,7 @@ struct GroupProber<'s> {
     lag_max: u64,
 }
 
-/// The report on the whole cluster, given the answers of the named node's group.
+/// The report on the whole cluster, given the probe results of the seed's group.
 pub fn report(server: &Endpoint, probes: &ProbeResults, timeout: Duration, lag_max: u64) -> Report {
     let mut report = Report::of(probes, lag_max);
     let Some(Ok(seed)) = probes.nodes.get(&probes.seed_id) else {
@@ -110,12 +110,12 @@ fn summarize(report: &mut Report, is_forming: bool) {
 }
 
 impl Group {
-    /// What its leader says. Any other node may be outdated.
+    /// The claim of the group's leader. Any other node may be stale.
     fn claim(&self) -> Option<&Claim> {
         self.report.leader.as_ref().and(self.report.claim.as_ref())
     }
 
-    /// The slots that it serves: by its own word, or else by the named node's map.
+    /// The slots that the group serves: by its own claim, or else by the seed's map.
     fn served(&self) -> Option<SlotRange> {
         let [first, last] = self.slots;
         let mapped = || parse_slots(format!("{first}-{last}").as_bytes()).ok();
@@ -201,7 +201,7 @@ impl GroupProber<'_> {
         }
     }
 
-    /// Finds a member of another group that answers, and asks the members that it names.
+    /// Finds a responding member of another group, and probes the members that it lists.
     fn probe(&self, line: MemberLine<'_>) -> Result<ProbeResults, Vec<ProbeError>> {
         let id = line.get("id");
         let members = self.seed.group_members.get(id).into_iter().flatten();
@@ -239,7 +239,7 @@ impl GroupProber<'_> {
     }
 }
 
-/// The named node's word on a group of which no member could be asked.
+/// Builds the report on a group from the seed's view, when none of its members responded.
 fn report_from_seed(line: MemberLine<'_>, errors: &[ProbeError]) -> Report {
     let note = |error: &ProbeError| format!("cannot ask {}", error.message());
     let mut report = Report {
@@ -260,7 +260,7 @@ fn report_from_seed(line: MemberLine<'_>, errors: &[ProbeError]) -> Report {
 mod tests {
     use super::*;
 
-    /// A led group that claims `slots`, whatever the map says.
+    /// A group with a leader that claims `slots`, whatever the map says.
     fn group(slots: &str, catalog_digest: &str) -> Group {
         let slots = parse_slots(slots.as_bytes()).unwrap();
         let claim = Claim {

@@ -1,8 +1,8 @@
 //! `quorate status`: the members, leader, lag and last backup of a cluster, and its health as the exit status.
 //!
-//! It asks the named node, then all other members at once (`probe.rs`): only the leader knows the lag, and only the
-//! node that made a backup may know of it. `report.rs` judges the answers, and `render.rs` prints the result.
-//! `groups.rs` does the same for the other groups of a partitioned cluster.
+//! Queries the given node (the seed), then all other members in parallel (`probe.rs`): only the leader knows the lag,
+//! and only the node that made a backup may know of it. `report.rs` evaluates the responses, and `render.rs` prints the
+//! result. `groups.rs` does the same for the other groups of a partitioned cluster.
 
 mod groups;
 mod probe;

@@ -17,23 +17,23 @@ const MEMBERS_MAX: usize = 64;
 pub const NOT_JOINED: &str =
     "the node has not joined a cluster, or has found no leader since it started";
 
-/// What one node says.
+/// The status that one node reports.
 pub struct ProbedNode {
     pub info: Info,
     /// The ids of the members that a follower's leader cannot reach. `INFO` lacks them.
     pub down: Option<Vec<String>>,
-    /// The addresses of each group's members, by its id. Only from the named node, and if its user may ask.
+    /// The addresses of each group's members, by group id. Only from the seed, and if the user may run `RAFT GROUPS`.
     pub group_members: BTreeMap<String, Vec<String>>,
 }
 
-/// Why a node gave no [`ProbedNode`]. Each text names the node.
+/// Why a node could not be probed. Each message names the node.
 #[derive(Clone)]
 pub enum ProbeError {
     /// No connection, or no reply in time.
     Unreachable(String),
-    /// It runs, but does not know its cluster yet.
+    /// The node runs, but does not know its cluster yet.
     Joining(String),
-    /// It refuses the credentials, or is another server.
+    /// The server rejects the credentials, or is not quorate.
     Refused(String),
 }
 
@@ -111,16 +111,16 @@ impl ProbeError {
     }
 }
 
-/// Asks `server`, then the other members that it names. Takes at most twice the timeout.
+/// Probes `server`, then the other members that it lists. Takes at most twice the timeout.
 ///
 /// # Errors
-/// Why `server` gave no answer.
+/// If `server` cannot be probed.
 pub fn probe_cluster(server: &Endpoint, timeout: Duration) -> Result<ProbeResults, ProbeError> {
     let first = probe_all(std::slice::from_ref(server), timeout, false).remove(0)?;
     Ok(probe_members(server, first, timeout))
 }
 
-/// Asks the other members that `first` names, with the credentials of `server`.
+/// Probes the other members that `first` lists, with the credentials of `server`.
 pub fn probe_members(server: &Endpoint, first: ProbedNode, timeout: Duration) -> ProbeResults {
     let seed_id = first.id().to_string();
     let (mut ids, mut endpoints) = (Vec::new(), Vec::new());
@@ -150,7 +150,7 @@ pub fn probe_members(server: &Endpoint, first: ProbedNode, timeout: Duration) ->
     ProbeResults { seed_id, nodes }
 }
 
-/// Asks each on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
+/// Probes each endpoint on a thread, which is abandoned at the deadline: name resolution has no timeout, and a socket's
 /// timeout restarts with every byte.
 pub fn probe_all(
     endpoints: &[Endpoint],

@@ -1,4 +1,4 @@
-//! Judges the members' answers. The leader's view counts; without it, that of a follower that has a leader.
+//! Evaluates the probe results. It uses the leader's view, or else that of a follower that has a leader.
 
 use crate::clock;
 use crate::error::WITHHELD_VOTE;
@@ -22,11 +22,11 @@ pub enum Health {
 #[derive(Default)]
 pub struct Report {
     pub health: Health,
-    /// Why it is not healthy.
+    /// Why the cluster is not healthy.
     pub problems: Vec<String>,
-    /// What could not be learned. It does not affect the health.
+    /// Information that could not be obtained. It does not affect the health.
     pub notes: Vec<String>,
-    /// What the group's best-informed node says of its slots and its catalog; `None` from an older release.
+    /// The slots and catalog that the group's best-informed node reports; `None` from an older release.
     pub claim: Option<Claim>,
     pub cluster_id: Option<String>,
     pub term: Option<u64>,
@@ -36,8 +36,8 @@ pub struct Report {
     pub members: Vec<Member>,
     /// `None` if no node that answered has `backup-dir`.
     pub backup: Option<Backup>,
-    /// Empty unless the cluster is partitioned. Then the health and the messages cover all groups, and the rest is of
-    /// the named node's.
+    /// Empty unless the cluster is partitioned. Then the health and the messages cover all groups, and the other fields
+    /// describe the seed's group.
     pub groups: Vec<Group>,
 }
 
@@ -46,7 +46,7 @@ pub struct Member {
     pub address: String,
     pub role: String,
     pub zone: Option<String>,
-    /// By the leader; without a leader, from here.
+    /// As seen by the leader; without a leader, by this tool.
     pub reachable: Option<bool>,
     /// Entries of the leader's log that it lacks.
     pub lag_entries: Option<u64>,
@@ -54,7 +54,7 @@ pub struct Member {
     pub version: Option<String>,
 }
 
-/// The newest scheduled backup. All is `None` before the first.
+/// The newest scheduled backup. The options are `None` before the first one.
 pub struct Backup {
     pub time_s: Option<u64>,
     pub age_s: Option<u64>,
@@ -146,7 +146,7 @@ impl Report {
         let lag_entries = last
             .filter(|_| has_leader && view.is_leader())
             .map(|last| last.saturating_sub(matched.unwrap_or(0)))
-            // A new leader does not know how much a member has that is down.
+            // A new leader does not know the match index of a member that is down.
             .filter(|_| matched.is_some() || reachable == Some(true));
         match (reachable, lag_entries) {
             (Some(false), _) => self.problems.push(format!("{address} is unreachable")),
@@ -185,7 +185,7 @@ fn text(field: &str) -> Option<String> {
     (!field.is_empty()).then(|| field.into())
 }
 
-/// What a node reports about itself.
+/// The faults that a node reports about itself.
 fn faults(status: &ProbedNode) -> Vec<String> {
     let mut faults = Vec::new();
     for (what, field) in [
@@ -215,7 +215,7 @@ fn backup(responders: &[&ProbedNode]) -> Option<Backup> {
     let time_s = |status: &ProbedNode| status.number("backup_last_time");
     let newest = responders.iter().max_by_key(|status| time_s(status))?;
     let time_s = Some(time_s(newest)?).filter(|time_s| *time_s > 0);
-    // That node's clock, which also gave the time.
+    // Use that node's clock, which also dated the backup.
     let now_s = newest.number("server_time_usec").map(|us| us / 1_000_000);
     let is_failing = |status: &&ProbedNode| status.info.text("backup_last_status") == "err";
     Some(Backup {
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
     use crate::resp_client::Info;
 
-    /// Node 1 leads at index 100, and node 2 has 90 entries. `overrides` comes first, so its fields count.
+    /// Node 1 leads at index 100, and node 2 has 90 entries. `overrides` comes first, so its fields win.
     fn node(id: u64, overrides: &str) -> ProbedNode {
         let role = if id == 1 { "leader" } else { "follower" };
         let info = Info(format!(
@@ -246,7 +246,7 @@ mod tests {
         ProbedNode::of(info)
     }
 
-    /// The first node is the one that was asked.
+    /// The first node is the seed.
     fn report(nodes: Vec<ProbedNode>, lag_max: u64) -> Report {
         let seed_id = nodes[0].id().into();
         let silent = ["1", "2", "3"].map(|id| (id.into(), Err(ProbeError::Unreachable(id.into()))));

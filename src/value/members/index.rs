@@ -1,23 +1,22 @@
-//! Where members are in their sequence, by the hash of their names.
+//! A hash index from member names to their positions in the sequence.
 //!
-//! A table that is too small or too large makes way for another in steps: each change moves what belongs to
-//! one bucket, from the first on. Buckets divide the hashes in order, so that a hash alone says in which of
-//! the two its member is. Both consist of segments that come and go with their content.
+//! Resizing is incremental: each change rehashes one home bucket, in order. Buckets partition the hashes in order, so a
+//! hash alone determines whether its member is in the old or the new table. Both consist of segments, which are
+//! allocated on demand and freed as rehashing passes them.
 
 use crate::rt::memory::good_size;
 
 use crate::rt::memory::prefetch;
 
-/// Members that a bucket has room for.
 const BUCKET_SLOTS: usize = 12;
 
 /// Buckets of a segment: 2 KB.
 const SEGMENT_BUCKETS: usize = 32;
 
-/// Members of a bucket, on average, above which the table grows by half.
+/// The average members per bucket above which the table grows by half.
 const LOAD_MAX: usize = 10;
 
-/// The same below which it shrinks by half.
+/// The average members per bucket below which the table is halved.
 const LOAD_MIN: usize = 3;
 
 /// One cache line.
@@ -26,7 +25,7 @@ const LOAD_MIN: usize = 3;
 struct Bucket {
     /// Bits of the hashes; 0: free.
     tags: [u8; BUCKET_SLOTS],
-    /// Members that found no place here and lie further on.
+    /// The number of members that overflowed past this bucket.
     overflow: u32,
     numbers: [u32; BUCKET_SLOTS],
 }
@@ -45,7 +44,7 @@ fn tag(hash: u64) -> u8 {
 }
 
 impl Bucket {
-    /// The places with this tag: the highest bit of their bytes.
+    /// Returns a mask with the high bit set in the byte of each slot that has this tag.
     #[inline]
     fn tagged(&self, tag: u8) -> u128 {
         const UNUSED: usize = 8 * (16 - BUCKET_SLOTS);
@@ -58,7 +57,7 @@ impl Bucket {
         !(((differing & LOW_BITS) + LOW_BITS) | differing) & HIGH_BITS
     }
 
-    /// The place of the member with this tag whose number `is_wanted`.
+    /// The slot of the member with this tag whose number `is_wanted`.
     #[inline]
     fn find(&self, tag: u8, is_wanted: impl Fn(u32) -> bool) -> Option<usize> {
         let mut tagged = self.tagged(tag);
@@ -77,11 +76,11 @@ type Segment = Option<Box<[Bucket; SEGMENT_BUCKETS]>>;
 
 #[derive(Debug, Clone, Default)]
 struct Table {
-    /// Missing where nothing is. Those behind the last home have what found no place before.
+    /// Allocated on demand. Segments after the last home bucket hold overflow.
     segments: Vec<Segment>,
-    /// Segments that are there.
+    /// The number of allocated segments.
     allocated: usize,
-    /// Buckets that hashes are divided among.
+    /// The number of buckets that hashes map to.
     home_buckets: usize,
 }
 
@@ -105,7 +104,7 @@ impl Table {
         Some(&segment[at % SEGMENT_BUCKETS])
     }
 
-    /// A bucket for changing, made where it is missing.
+    /// Borrows a bucket mutably, allocating its segment if necessary.
     #[inline]
     fn bucket_mut(&mut self, at: usize) -> &mut Bucket {
         if at / SEGMENT_BUCKETS >= self.segments.len() {
@@ -116,7 +115,7 @@ impl Table {
         &mut segment.get_or_insert_with(|| Box::new([EMPTY; SEGMENT_BUCKETS]))[at % SEGMENT_BUCKETS]
     }
 
-    /// Bucket and place of the member with this hash whose number `is_wanted`.
+    /// Bucket and slot of the member with this hash whose number `is_wanted`.
     #[inline]
     fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<(usize, usize)> {
         let mut at = self.home_index(hash);
@@ -166,7 +165,7 @@ impl Table {
     }
 }
 
-/// Where the number of a member is.
+/// A member's slot in the index, and its position (`number`) in the sequence.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexSlot {
     bucket: usize,
@@ -174,11 +173,11 @@ pub struct IndexSlot {
     pub number: u32,
 }
 
-/// Numbers of members by their hashes. Equal numbers are not in it twice.
+/// Maps hashes to member numbers. Each number occurs once.
 #[derive(Debug, Clone, Default)]
 pub struct Index {
     table: Table,
-    /// What made way for `table`, and has the members of its homes from `rehashed` on.
+    /// The previous table during a resize. It holds the members of home buckets `rehashed..`.
     old: Table,
     rehashed: usize,
 }
@@ -206,7 +205,7 @@ impl Index {
         self.rehashed < self.old.home_buckets && self.old.home_index(hash) >= self.rehashed
     }
 
-    /// The place of the member with this hash whose number `is_wanted`. It is one until the next change.
+    /// Finds the member with this hash whose number `is_wanted`. The result is valid until the next change.
     #[inline]
     pub fn find(&self, hash: u64, is_wanted: impl Fn(u32) -> bool) -> Option<IndexSlot> {
         let table = self.table(hash);
@@ -219,7 +218,7 @@ impl Index {
         })
     }
 
-    /// Puts a number in. `count` members are there then.
+    /// Inserts a number. `count` is the member count after the insertion.
     pub fn insert(&mut self, hash: u64, number: u32, count: usize, hash_of: impl Fn(u32) -> u64) {
         if count > self.table.home_buckets * LOAD_MAX {
             self.resize(
@@ -239,13 +238,13 @@ impl Index {
         }
     }
 
-    /// Takes out what was found for this hash. What it leaves is for [`Index::shrink`].
+    /// Clears a slot returned by `find`. Call [`Index::shrink`] afterwards.
     #[inline]
     pub fn remove(&mut self, hash: u64, found: IndexSlot) {
         self.table_mut(hash).take(hash, (found.bucket, found.slot));
     }
 
-    /// Asks for the memory where this hash belongs.
+    /// Prefetches the home bucket of `hash`.
     #[inline]
     pub fn prefetch(&self, hash: u64) {
         let table = self.table(hash);
@@ -254,7 +253,7 @@ impl Index {
         }
     }
 
-    /// To be called behind a removal, with the number of members that are left.
+    /// Call after a removal, with the remaining member count.
     pub fn shrink(&mut self, count: usize, hash_of: impl Fn(u32) -> u64) {
         if count < self.table.home_buckets * LOAD_MIN && self.table.home_buckets > SEGMENT_BUCKETS {
             self.resize((self.table.home_buckets / 2).max(SEGMENT_BUCKETS), &hash_of);
@@ -264,7 +263,7 @@ impl Index {
 
     #[cold]
     fn resize(&mut self, home_buckets: usize, hash_of: &impl Fn(u32) -> u64) {
-        // Never more than a step or none: a table fills or empties much later than the last one is through.
+        // At most one step is left: a rehash finishes before the new table needs resizing.
         while self.rehashed < self.old.home_buckets {
             self.rehash_bucket(hash_of);
         }
@@ -279,7 +278,7 @@ impl Index {
         }
     }
 
-    /// Moves the members of the next home.
+    /// Moves the members of the next home bucket to the new table.
     fn rehash_bucket(&mut self, hash_of: &impl Fn(u32) -> u64) {
         let home = self.rehashed;
         let mut at = home;
@@ -306,7 +305,7 @@ impl Index {
         }
     }
 
-    /// Numbers that will be asked for by the next step.
+    /// The member numbers that the next rehash step will read.
     #[inline]
     pub fn next_to_rehash(&self) -> impl Iterator<Item = u32> {
         let is_rehashing = self.rehashed < self.old.home_buckets;
@@ -319,7 +318,7 @@ impl Index {
         })
     }
 
-    /// Bytes that the allocator gave for it.
+    /// The bytes allocated for both tables.
     pub fn heap_bytes(&self) -> usize {
         self.table.heap_bytes() + self.old.heap_bytes()
     }
@@ -329,10 +328,9 @@ impl Index {
 mod tests {
     use super::*;
 
-    /// The table grows and shrinks under numbers that are looked for all the time.
     #[test]
     fn lookups_succeed_during_incremental_resizes() {
-        // Every seventh has the hash of its neighbour, and there are no others near.
+        // Every seventh number collides with its predecessor; the rest are evenly spread.
         let hash_of = |number: u32| {
             let number = number - u32::from(number % 7 == 6);
             (u64::from(number) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)

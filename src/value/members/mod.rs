@@ -1,8 +1,7 @@
-//! Members of a large collection, in an order that only their history determines: the base of sets, hashes
-//! and sorted sets.
+//! The members of a large set, hash or sorted set, in an order determined only by the operations applied.
 //!
-//! Each is one allocation (`record`). A sequence of pointers has their order, an index of 4-byte numbers finds
-//! them by name. All three grow and shrink in small steps, however many members there are.
+//! Each member is one allocation (`record`). A sequence of pointers holds their order, and a hash index of 4-byte
+//! positions finds them by name. Both grow and shrink incrementally, at any size.
 
 mod index;
 mod record;
@@ -16,14 +15,14 @@ use index::{Index, IndexSlot};
 pub(super) use record::{Record, Shared};
 use sequence::Sequence;
 
-/// Byte strings, with a value each where `PAIRS`. Their order is the order of insertion, except that a
+/// Byte strings, with a value each if `PAIRS`. Their order is the order of insertion, except that a
 /// removal puts the last member into the gap. Equal histories give equal orders; look-up, insertion and
 /// removal are O(1), and so is reaching a member by its index.
 #[derive(Debug, Clone)]
 pub(super) struct Members<const PAIRS: bool> {
     records: Sequence<Record<PAIRS>>,
     index: Index,
-    /// Bytes that the allocator gave for the records.
+    /// The bytes allocated for the records.
     record_bytes: usize,
 }
 
@@ -56,8 +55,8 @@ impl<const PAIRS: bool> Members<PAIRS> {
         self.records.get(found.number as usize)
     }
 
-    /// The member of this name for changing its value to one of the same length. One that is not there yet
-    /// is appended with `value`. Answers whether it is new.
+    /// Returns the member `name`, appended with `value` if absent, and whether it is new. The caller must not change
+    /// the value's length.
     #[inline]
     pub(super) fn get_or_push(&mut self, name: &[u8], value: &[u8]) -> (&mut Record<PAIRS>, bool) {
         let hash = hash(name);
@@ -70,7 +69,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
         (&mut self.records[number], found.is_none())
     }
 
-    /// Attaches `value` to `name`; a new member comes last. Answers whether it is new.
+    /// Sets the value of `name`, appending it if absent. Returns whether it is new.
     pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
         let hash = hash(name);
         let found = self.find(hash, name);
@@ -94,12 +93,12 @@ impl<const PAIRS: bool> Members<PAIRS> {
         self.prefetch_rehash();
     }
 
-    /// Takes a member out; the last one takes its index.
+    /// Removes a member; the last one takes its index.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Record<PAIRS>> {
         self.remove_with(name, |_| ())
     }
 
-    /// Takes a member out behind a last look at it; the last one takes its index.
+    /// Like `remove`, but first passes the member to `inspect`.
     #[inline]
     pub(super) fn remove_with(
         &mut self,
@@ -137,7 +136,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
         Some(record)
     }
 
-    /// Asks for the memory of the member that a removal moves.
+    /// Prefetches the last member, which a removal moves.
     #[inline]
     fn prefetch_last(&self) {
         let last = self.records.len().wrapping_sub(1);
@@ -147,7 +146,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
             .for_each(Record::prefetch);
     }
 
-    /// Asks for the memory that the index's next step will need.
+    /// Prefetches the records that the next rehash step reads.
     #[inline]
     fn prefetch_rehash(&self) {
         let numbers = self.index.next_to_rehash();
@@ -166,7 +165,7 @@ impl<const PAIRS: bool> Members<PAIRS> {
         self.records.iter()
     }
 
-    /// Bytes that the allocator gave for all of it. O(1).
+    /// The total bytes allocated. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         self.records.heap_bytes() + self.index.heap_bytes() + self.record_bytes
     }
@@ -195,8 +194,7 @@ pub(super) fn scan_step(len: usize, cursor: u64, count: usize) -> (u64, Range<us
     (next as u64, next..left)
 }
 
-/// The hash of a name. No order depends on it, so that each process has a seed of its own: nobody can make up
-/// names that collide.
+/// Hashes a name. No order depends on the hash, so each process uses a random seed to resist hash flooding.
 #[inline]
 pub(super) fn hash(name: &[u8]) -> u64 {
     static STATE: LazyLock<foldhash::fast::RandomState> = LazyLock::new(Default::default);

@@ -8,15 +8,15 @@ use crate::rt::memory::good_size;
 
 use crate::rt::memory::prefetch;
 
-/// Lengths from here on are 4 bytes more.
+/// Lengths from this value on take 4 extra bytes.
 const LONG: usize = 255;
 
-/// A name, and a value where there are values (`PAIRS`), in one allocation behind one pointer.
+/// A name and, if `PAIRS`, a value, in one allocation with a thin pointer.
 ///
 /// | bytes | meaning |
 /// |---|---|
-/// | 1 | length of the name, 255: behind these |
-/// | 0 / 1 | length of the value, the same |
+/// | 1 | length of the name; 255: use the 4-byte length |
+/// | 0 / 1 | length of the value; 255: use the 4-byte length |
 /// | 0 / 4 | length of the name, little-endian |
 /// | 0 / 4 | length of the value, little-endian |
 /// | .. | name, then value |
@@ -50,7 +50,7 @@ unsafe impl<const PAIRS: bool> Send for Record<PAIRS> {}
 unsafe impl<const PAIRS: bool> Sync for Record<PAIRS> {}
 
 impl<const PAIRS: bool> Record<PAIRS> {
-    /// `value` is empty where there are no values.
+    /// `value` must be empty unless `PAIRS`.
     pub fn new(name: &[u8], value: &[u8]) -> Self {
         let span = Span::new::<PAIRS>(name.len(), value.len());
         // SAFETY: a record has at least one byte, and its name and value were slices.
@@ -59,7 +59,7 @@ impl<const PAIRS: bool> Record<PAIRS> {
             handle_alloc_error(layout(span.end))
         };
         let put = |at: usize, bytes: &[u8]| {
-            // SAFETY: all that is put ends at `span.end` or before, in memory that is new.
+            // SAFETY: every write ends at or before `span.end`, and no source overlaps the new allocation.
             unsafe {
                 start
                     .add(at)
@@ -112,8 +112,7 @@ impl<const PAIRS: bool> Record<PAIRS> {
 
     #[inline]
     fn slice(&self, from: usize, to: usize) -> &[u8] {
-        // SAFETY: callers name parts of the span, which were written when the record was made and stay
-        // until it goes.
+        // SAFETY: callers pass ranges within the span, which are initialized and live as long as the record.
         unsafe { std::slice::from_raw_parts(self.0.add(from).as_ptr(), to - from) }
     }
 
@@ -129,11 +128,11 @@ impl<const PAIRS: bool> Record<PAIRS> {
         self.slice(span.value, span.end)
     }
 
-    /// Gives it another value. With one of the same length it stays where it is.
+    /// Replaces the value. Reallocates only if the length changes.
     pub fn set_value(&mut self, value: &[u8]) {
         let span = self.span();
         if span.end - span.value == value.len() {
-            // SAFETY: there are so many bytes; `value` is no part of a record that is borrowed for changing.
+            // SAFETY: the lengths match, and `value` cannot alias the mutably borrowed record.
             let to = unsafe { self.0.add(span.value) };
             // SAFETY: as above.
             unsafe { to.copy_from_nonoverlapping(NonNull::from(value).cast(), value.len()) };
@@ -142,20 +141,19 @@ impl<const PAIRS: bool> Record<PAIRS> {
         }
     }
 
-    /// Bytes that the allocator gave for it.
+    /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         good_size(self.span().end)
     }
 
-    /// Asks for its memory.
     #[inline]
     pub fn prefetch(&self) {
         // SAFETY: the record's first byte.
         prefetch(unsafe { self.0.as_ref() });
     }
 
-    /// The name, for whoever knows how long it is there.
+    /// Returns a pointer to the name that is not tied to a lifetime.
     ///
     /// # Safety
     /// The record is not dropped, and its value keeps its length, as long as the result is used.
@@ -165,26 +163,25 @@ impl<const PAIRS: bool> Record<PAIRS> {
     }
 }
 
-/// The name of a record that is kept elsewhere.
+/// A non-owning pointer to a record's name.
 #[derive(Clone, Copy)]
 pub struct Shared<const PAIRS: bool>(NonNull<u8>);
 
-// SAFETY: it reads what nobody changes.
+// SAFETY: it reads only the name and the lengths, which do not change while it is shared.
 unsafe impl<const PAIRS: bool> Send for Shared<PAIRS> {}
 // SAFETY: as above.
 unsafe impl<const PAIRS: bool> Sync for Shared<PAIRS> {}
 
 impl<const PAIRS: bool> Shared<PAIRS> {
-    /// Asks for its memory.
     #[inline]
     pub fn prefetch(&self) {
-        // SAFETY: by the contract of `share` it is there.
+        // SAFETY: the contract of `share` keeps the record alive.
         prefetch(unsafe { self.0.as_ref() });
     }
 
     #[inline]
     pub fn name(&self) -> &[u8] {
-        // SAFETY: a record is a pointer in a transparent wrapper; by the contract of `share` it is there.
+        // SAFETY: `Record` is a transparent pointer wrapper, and the contract of `share` keeps it alive.
         let record = unsafe { &*(&raw const self.0).cast::<Record<PAIRS>>() };
         record.name()
     }
@@ -196,7 +193,7 @@ impl<const PAIRS: bool> fmt::Debug for Shared<PAIRS> {
     }
 }
 
-/// Memory of a size of its own, aligned as it comes.
+/// A layout with an alignment of 1.
 #[inline]
 fn layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, 1).unwrap_or(Layout::new::<u8>())
@@ -212,7 +209,7 @@ impl<const PAIRS: bool> Drop for Record<PAIRS> {
     #[inline]
     fn drop(&mut self) {
         let layout = layout(self.span().end);
-        // SAFETY: the record's own memory, which was asked for with this layout.
+        // SAFETY: the record owns this allocation, which was made with the same layout.
         unsafe { dealloc(self.0.as_ptr(), layout) }
     }
 }

@@ -1,13 +1,12 @@
-//! A vector in pieces: to grow or shrink it moves no more than one of them.
+//! A paged vector: growing or shrinking copies at most one page.
 
 use std::ops::{Index, IndexMut};
 
 use crate::rt::memory::good_size;
 
-/// Items of a piece.
 const PAGE_ITEMS: usize = 1024;
 
-/// Items by their index. All pieces but the last are full, and behind that may be one that is empty.
+/// Items by index. All pages but the last are full, and one spare empty page may follow.
 #[derive(Debug, Clone)]
 pub struct Sequence<T> {
     pages: Vec<Vec<T>>,
@@ -42,7 +41,7 @@ impl<T> Sequence<T> {
     pub fn push(&mut self, item: T) {
         let at = self.len / PAGE_ITEMS;
         if at == self.pages.len() {
-            // Only the first begins small.
+            // Only the first page starts small.
             self.pages
                 .push(Vec::with_capacity(if at == 0 { 4 } else { PAGE_ITEMS }));
         }
@@ -67,7 +66,7 @@ impl<T> Sequence<T> {
 
     fn shrink(&mut self) {
         let full = self.len / PAGE_ITEMS;
-        // An empty piece stays for a while: the length may go to and fro.
+        // Keep a spare page until the length falls further, to avoid repeated allocation.
         if self.pages.len() > full + 1 && self.len % PAGE_ITEMS < PAGE_ITEMS / 2 {
             self.pages.truncate(full + 1);
         }
@@ -75,14 +74,14 @@ impl<T> Sequence<T> {
             && only.capacity() > 16
             && only.len() < only.capacity() / 4
         {
-            // Not in place: an allocator may keep what is not much smaller.
+            // Copy instead of shrinking in place, since the allocator may keep the old block.
             let mut smaller = Vec::with_capacity(only.capacity() / 2);
             smaller.append(only);
             *only = smaller;
         }
     }
 
-    /// Bytes that the allocator gave for the places.
+    /// The bytes allocated for the pages and the page table.
     pub fn heap_bytes(&self) -> usize {
         let bytes = |page: &Vec<T>| match page.capacity() {
             0 => 0,

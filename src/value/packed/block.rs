@@ -1,4 +1,4 @@
-//! Bytes on the heap behind one pointer.
+//! A byte buffer with a thin pointer.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -8,21 +8,21 @@ use crate::rt::memory::good_size;
 
 use super::elements::ElementBuffer;
 
-/// A growing string of bytes with a few facts about it, all in one allocation.
+/// A growable byte buffer and its header, in one allocation.
 ///
-/// What it takes of the allocator fits its length when it grows. It gives back when half of that would do, so
-/// that members that come and go cost no allocation.
+/// It grows to the smallest size class that fits, and shrinks only when half the allocation would suffice, so
+/// alternating insertions and removals do not allocate.
 ///
 /// | bytes | meaning |
 /// |---|---|
 /// | 1 | 0: tells a block from a large form, see `thin.rs` |
-/// | 1 | flags, the owner's |
-/// | 2 | count, the owner's |
+/// | 1 | flags, defined by the owner |
+/// | 2 | count, maintained by the owner |
 /// | 2 | length of the bytes |
 /// | 2 | size of the allocation |
 /// | .. | the bytes |
 ///
-/// It has no alignment, so that it may lie within packed bytes.
+/// The pointer has an alignment of 1, so it can be stored within packed bytes.
 #[repr(C, packed)]
 pub struct Block(NonNull<u8>);
 
@@ -36,12 +36,12 @@ struct Head {
     capacity: u16,
 }
 
-/// Most bytes of a block: their number and the allocation's size are 2 bytes.
+/// The maximum length, chosen so that the allocation size fits in 2 bytes.
 const BYTES_MAX: usize = 48_000;
 
 const _: () = assert!(good_size(BYTES_MAX + size_of::<Head>()) <= u16::MAX as usize);
 
-/// Allocations up to this size are not given back in part.
+/// Allocations up to this size never shrink.
 const CAPACITY_MIN: usize = 64;
 
 // SAFETY: a block owns its memory, which nothing else points to.
@@ -50,7 +50,7 @@ unsafe impl Send for Block {}
 unsafe impl Sync for Block {}
 
 impl Block {
-    /// Bytes in front of those that are packed.
+    /// The size of the header.
     pub const HEAD: usize = size_of::<Head>();
 
     pub fn new(flags: u8) -> Self {
@@ -74,7 +74,7 @@ impl Block {
 
     #[inline]
     fn set_head(&mut self, head: Head) {
-        // SAFETY: every allocation has room for a head, and is this block's alone.
+        // SAFETY: the block owns its allocation, which always holds a header.
         unsafe { self.0.cast::<Head>().write_unaligned(head) }
     }
 
@@ -104,21 +104,21 @@ impl Block {
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         let len = self.head().len as usize;
-        // SAFETY: `len` bytes behind the head were written, and live as long as the block.
+        // SAFETY: `len` bytes after the header were written, and live as long as the block.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(Self::HEAD), len) }
     }
 
     #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         let len = self.head().len as usize;
-        // SAFETY: as in `bytes`; the block is borrowed for changing.
+        // SAFETY: as in `bytes`; the block is borrowed mutably.
         unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(Self::HEAD), len) }
     }
 
-    /// Puts `parts`, one behind the other, in the place of `removed` bytes at `at`. O(what lies behind).
+    /// Replaces `removed` bytes at `at` with the concatenated `parts`. O(bytes after `at`).
     ///
     /// # Panics
-    /// When there are no such bytes, or more than 48,000 would come of it.
+    /// The range is out of bounds, or the result exceeds 48,000 bytes.
     pub fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]) {
         let head = self.head();
         let len = head.len as usize;
@@ -137,9 +137,9 @@ impl Block {
             new_capacity = good_size(needed);
             self.0 = allocate(new_capacity);
         }
-        // SAFETY: `old` has HEAD + len bytes at least and the new memory HEAD + new_len; the ranges follow
-        // from the lengths checked above. The tail is moved first, as the two may be one; `parts` borrow
-        // from elsewhere, because this block is borrowed for changing.
+        // SAFETY: `old` has at least HEAD + len bytes and the new allocation HEAD + new_len; the ranges follow from the
+        // lengths checked above. The tail is moved first, since both may be the same allocation. `parts` cannot alias
+        // the mutably borrowed block.
         unsafe {
             let (old, new) = (old.as_ptr(), self.0.as_ptr());
             if inserted != removed || new != old {
@@ -163,7 +163,7 @@ impl Block {
         });
     }
 
-    /// Bytes that the allocator gave for it.
+    /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         self.head().capacity as usize
@@ -197,7 +197,7 @@ impl ElementBuffer for Block {
     }
 }
 
-/// Memory of a size of its own, aligned as it comes: a demand would cost room.
+/// A layout with an alignment of 1, since more would waste space.
 #[inline]
 fn layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, 1).unwrap_or(Layout::new::<u8>())
@@ -230,7 +230,7 @@ impl Clone for Block {
 impl Drop for Block {
     #[inline]
     fn drop(&mut self) {
-        // SAFETY: the block owns its memory, whose size the head says.
+        // SAFETY: the block owns its memory, whose size is in the header.
         unsafe { release(self.0.as_ptr(), self.heap_bytes()) }
     }
 }

@@ -1,21 +1,20 @@
-//! Byte strings packed into a block one behind the other, to be walked in both directions.
+//! Byte strings packed consecutively, traversable in both directions.
 //!
-//! An element is a head, its bytes and a tail. The head is their number: below 64 in one byte; below 4096 in
-//! two, the higher first and with 64 added; else 128 and then 4 bytes, little-endian. The tail is the length
-//! of head and bytes, 7 bits to a byte, read from the last byte on; 128 is added to one with another before
-//! it.
+//! An element is a head, its bytes and a tail. The head is the length: one byte below 64; two bytes below 4096,
+//! big-endian with 64 added to the first; otherwise 128 and 4 little-endian bytes. The tail is the combined length of
+//! head and bytes, as a varint that is read backwards: 7 bits per byte, with the top bit set if another byte precedes.
 //!
-//! A string takes what it takes in a listpack of Redis, whose limits count those bytes.
+//! A string has the same size as in a Redis listpack, so the same byte limits apply.
 
-/// What elements are packed into.
+/// A buffer that holds packed elements.
 pub trait ElementBuffer {
     fn bytes(&self) -> &[u8];
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Puts `parts`, one behind the other, in the place of `removed` bytes at `at`.
+    /// Replaces `removed` bytes at `at` with the concatenated `parts`.
     fn splice<const N: usize>(&mut self, at: usize, removed: usize, parts: [&[u8]; N]);
 
-    /// Elements, as [`ElementBuffer::set_count`] said.
+    /// The element count, as set by [`ElementBuffer::set_count`].
     fn count(&self) -> usize;
     fn set_count(&mut self, count: usize);
 }
@@ -27,7 +26,7 @@ pub enum End {
     Back,
 }
 
-/// Where the parts of an element lie.
+/// The offsets of an element's parts.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: usize,
@@ -90,14 +89,14 @@ const fn tail_bytes(length: usize) -> usize {
     }
 }
 
-/// Bytes that a string of `len` bytes takes here.
+/// The encoded size of a string of `len` bytes.
 #[inline]
 pub const fn element_bytes(len: usize) -> usize {
     let length = head_bytes(len) + len;
     length + tail_bytes(length)
 }
 
-/// Puts a string before the element that begins at `at`, in the place of `removed` bytes.
+/// Encodes a string at offset `at`, replacing `removed` bytes.
 fn put(block: &mut impl ElementBuffer, at: usize, removed: usize, bytes: &[u8]) {
     let (mut head, mut tail) = ([0; 5], [0; 5]);
     let head = &mut head[..head_bytes(bytes.len())];
@@ -121,12 +120,12 @@ fn put(block: &mut impl ElementBuffer, at: usize, removed: usize, bytes: &[u8]) 
     block.splice(at, removed, [head, bytes, tail]);
 }
 
-/// The element number `index`, which is there, reached from the nearer end.
+/// Finds the existing element `index`, walking from the nearer end.
 fn locate(block: &impl ElementBuffer, index: usize) -> Span {
     let (packed, count) = (block.bytes(), block.count());
     if index <= count / 2 {
         let start = (0..index).fold(0, |start, _| match packed[start] {
-            // A short element has one byte in front and one behind.
+            // A short element has a one-byte head and a one-byte tail.
             len @ ..64 => start + len as usize + 2,
             _ => span(packed, start).end,
         });
@@ -140,7 +139,7 @@ fn locate(block: &impl ElementBuffer, index: usize) -> Span {
     }
 }
 
-/// Where the element number `index` begins; behind all where there is none.
+/// The offset of element `index`, or the buffer's length if there is none.
 pub fn start_of(block: &impl ElementBuffer, index: usize) -> usize {
     match index < block.count() {
         true => locate(block, index).start,
@@ -158,7 +157,7 @@ pub fn push(block: &mut impl ElementBuffer, end: End, bytes: &[u8]) {
     block.set_count(block.count() + 1);
 }
 
-/// Takes an element off an end, and hands it over before it goes.
+/// Removes the element at `end`, first passing its bytes to `convert`.
 #[inline]
 pub fn pop<R>(
     block: &mut impl ElementBuffer,
@@ -182,8 +181,7 @@ pub fn get(block: &impl ElementBuffer, index: usize) -> Option<&[u8]> {
     Some(&block.bytes()[span.bytes..span.tail])
 }
 
-/// Replaces the element number `index`, which is there, unless it takes more than `free_bytes` bytes more.
-/// Answers whether it did.
+/// Replaces the existing element `index`, unless that adds more than `free_bytes`. Returns whether it was replaced.
 pub fn set(block: &mut impl ElementBuffer, index: usize, bytes: &[u8], free_bytes: usize) -> bool {
     let span = locate(block, index);
     let old = span.end - span.start;
@@ -194,21 +192,21 @@ pub fn set(block: &mut impl ElementBuffer, index: usize, bytes: &[u8], free_byte
     fits
 }
 
-/// Puts an element before the one at `index`, or last.
+/// Inserts an element before `index`, or at the end.
 pub fn insert(block: &mut impl ElementBuffer, index: usize, bytes: &[u8]) {
     let at = start_of(block, index);
     put(block, at, 0, bytes);
     block.set_count(block.count() + 1);
 }
 
-/// Takes the element number `index` out, which is there.
+/// Removes the existing element `index`.
 pub fn take(block: &mut impl ElementBuffer, index: usize) {
     let span = locate(block, index);
     block.splice(span.start, span.end - span.start, []);
     block.set_count(block.count() - 1);
 }
 
-/// Keeps the elements `start..end` only, which are there.
+/// Keeps only the elements `start..end`, which must be in range.
 pub fn trim(block: &mut impl ElementBuffer, start: usize, end: usize) {
     let (from, to) = (start_of(block, start), start_of(block, end));
     block.splice(to, block.bytes().len() - to, []);
@@ -216,13 +214,13 @@ pub fn trim(block: &mut impl ElementBuffer, start: usize, end: usize) {
     block.set_count(end - start);
 }
 
-/// Appends the elements that are packed elsewhere.
+/// Appends all elements of `other`.
 pub fn append(block: &mut impl ElementBuffer, other: &impl ElementBuffer) {
     block.splice(block.bytes().len(), 0, [other.bytes()]);
     block.set_count(block.count() + other.count());
 }
 
-/// Takes out up to `limit` elements equal to `bytes`, those at the end `from` first. Answers how many.
+/// Removes up to `limit` elements equal to `bytes`, starting at the end `from`. Returns their number.
 pub fn remove_equal(
     block: &mut impl ElementBuffer,
     bytes: &[u8],
@@ -234,7 +232,7 @@ pub fn remove_equal(
     if removed == 0 {
         return 0;
     }
-    // Those in front that stay.
+    // The number of leading matches to keep.
     let mut to_skip = match from {
         End::Front => 0,
         End::Back => equal - removed,
@@ -270,7 +268,7 @@ pub fn iter_from(block: &impl ElementBuffer, start: usize) -> Elements<'_> {
     Elements(&block.bytes()[start_of(block, start)..])
 }
 
-/// Elements one behind the other.
+/// An iterator over packed elements.
 #[derive(Debug, Clone)]
 pub struct Elements<'b>(&'b [u8]);
 

@@ -1,12 +1,10 @@
-//! Different integers packed into a block in the order of their history, all of the width that the widest
-//! of them needs.
+//! Distinct integers packed into a block, unsorted, all with the width of the widest.
 //!
-//! Looked for from the front: a comparison of 16 bytes at a time is faster than keeping them in order, up to
-//! [`INTEGER_BYTES_MAX`].
+//! Lookups scan linearly: up to [`INTEGER_BYTES_MAX`], vectorized comparison is faster than keeping them sorted.
 
 use super::{Block, Full};
 
-/// Most bytes of integers that are packed.
+/// The maximum size of the packed integers.
 const INTEGER_BYTES_MAX: usize = 2048;
 
 /// Bytes of an integer.
@@ -32,7 +30,7 @@ impl Width {
 
 #[inline]
 fn position<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usize> {
-    /// Integers that are compared before one looks at the result.
+    /// Integers compared per branch, so that the loop vectorizes.
     const RUN: usize = 16;
     let numbers = bytes.as_chunks::<N>().0;
     let mut runs = numbers.chunks_exact(RUN);
@@ -77,7 +75,7 @@ pub fn at(block: &Block, width: Width, index: usize) -> Option<i64> {
     })
 }
 
-/// Appends an integer that is not there yet. Answers the width that all have now.
+/// Appends an integer, which must be absent. Returns the new width.
 #[inline]
 pub fn push(block: &mut Block, width: Width, number: i64) -> Result<Width, Full> {
     let (count, wider) = (block.count(), width.max(Width::of(number)));
@@ -128,7 +126,7 @@ mod tests {
             let (mut block, mut width) = (Block::new(0), Width::One);
             let mut model: Vec<i64> = Vec::new();
             for step in 0..6000 {
-                // Around the limit and back, with narrow ones first.
+                // Grow to the limit and shrink again, starting with narrow integers.
                 let bits = bits.min(4 + step / 20);
                 let number = below(2 << bits) as i64 - (1 << bits);
                 let found = find(&block, width, number);

@@ -1,10 +1,10 @@
-//! Small collections as plain bytes in one allocation, behind one pointer.
+//! Small collections, packed into one allocation with a thin pointer.
 //!
-//! A [`Thin`] is either a [`Block`] of packed bytes or a box with the large form, told apart by the first
-//! byte behind the pointer. Which form a collection has depends on how it came to its size, and shows in
-//! nothing but speed and memory: order, names of encodings and images are the same in all of them.
+//! A [`Thin`] points to a packed [`Block`] or to a boxed large form; the first byte distinguishes them. The form
+//! depends on a collection's history, and affects only speed and memory: order, reported encoding and image are the
+//! same in both.
 //!
-//! Not done here: what the members mean (`hash`, `set`, `list`, `zset`), and the large forms.
+//! The collection types and their large forms are in `hash`, `set`, `list` and `zset`.
 
 mod block;
 mod either;
@@ -20,22 +20,22 @@ pub use either::Either;
 pub use run::{RUN_BYTES, Run};
 pub use thin::{Thin, View, ViewMut};
 
-/// Most members of a packed collection. Its tags are looked at 8 at a time.
+/// The maximum members of a packed collection. Lookups compare their tags 8 at a time.
 pub const PACKED_MAX: usize = 256;
 
-/// Most bytes of a packed collection: what a change has to move.
+/// The maximum size of a packed collection, which bounds the bytes that a change moves.
 pub const PACKED_BYTES_MAX: usize = 8192;
 
-/// Members down to which a large collection has to shrink to be packed again, if their bytes allow it:
-/// far enough below [`PACKED_MAX`] that it does not go to and fro.
+/// The member count at which a large collection may be repacked. Far below [`PACKED_MAX`], to avoid repeated
+/// conversions.
 pub const REPACKED_MAX: usize = PACKED_MAX / 4;
 
-/// A collection is full: it has to take the large form before it changes.
+/// The packed form is full: the caller must convert to the large form.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Full;
 
-/// Whether a large collection of so many members is worth a look at whether it can be packed again. Not
-/// each removal looks: members may be long.
+/// Whether to try repacking a large collection of `len` members. Not tried on every removal, since long members make it
+/// fail.
 pub fn may_repack(len: usize) -> bool {
     len <= REPACKED_MAX && len.is_power_of_two()
 }

@@ -1,31 +1,30 @@
-//! Names, each alone or with a value, packed into a block in the order of their history.
+//! Names, optionally with values, packed into a block in insertion order.
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 48 for 16 members | above [`UNINDEXED_MAX`] members the index: 16 tags of a byte, 16 places of 2 bytes |
+//! | 48 per 16 members | the index, only above [`UNINDEXED_MAX`] members: 16 one-byte tags, 16 two-byte offsets |
 //! | .. | records |
 //!
-//! A record is the length of the name, that of the value where there are values (`PAIRS`), and then both. A
-//! length takes a byte; from 255 on it is two more behind these. A place is where a record begins, counted
-//! from the first one.
+//! A record is the name's length, the value's length if `PAIRS`, then the name and the value. Each length takes one
+//! byte; 255 means that a 2-byte length follows the length bytes. Offsets are relative to the first record.
 //!
 //! A removal puts the last record into the gap, as in a large collection.
 //!
-//! Behind the records there may be a tail, which is the caller's.
+//! The caller may store a tail after the records.
 
 use super::{Block, Full, PACKED_BYTES_MAX, PACKED_MAX};
 
-/// Members up to which walking over the records is faster than asking an index.
+/// The member count up to which a linear scan is faster than an index.
 pub const UNINDEXED_MAX: usize = 16;
 
 /// Members of a group of the index, and its bytes.
 const GROUP: usize = 16;
 const GROUP_BYTES: usize = GROUP * 3;
 
-// Places are 2 bytes.
+// Offsets take 2 bytes.
 const _: () = assert!(PACKED_BYTES_MAX <= u16::MAX as usize);
 
-/// Where a record lies, counted from the first one, and its parts.
+/// The offsets of a record's parts, relative to the first record.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     start: usize,
@@ -90,7 +89,7 @@ impl Lengths {
     }
 }
 
-/// Bytes of the index of so many members.
+/// The size of the index for `count` members.
 #[inline]
 fn index_bytes(count: usize) -> usize {
     if count <= UNINDEXED_MAX {
@@ -110,13 +109,13 @@ fn tag_at(index: usize) -> usize {
     index / GROUP * GROUP_BYTES + index % GROUP
 }
 
-/// What the index says of a name.
+/// A name's one-byte fingerprint in the index.
 #[inline]
 fn tag(name: &[u8]) -> u8 {
     (crate::value::members::hash(name) >> 56) as u8
 }
 
-/// A member that was found: its number, and its record.
+/// The result of a lookup: the member's index and record.
 #[derive(Debug, Clone, Copy)]
 pub struct Found {
     pub index: usize,
@@ -141,7 +140,7 @@ pub fn find<const PAIRS: bool>(block: &Block, name: &[u8]) -> Option<Found> {
     None
 }
 
-/// Names often begin alike and have the same length: the last byte tells most of them apart.
+/// Checks the last byte first, since names often share their prefix and length.
 #[inline]
 fn is_equal(found: &[u8], name: &[u8]) -> bool {
     found.len() == name.len() && found.last() == name.last() && found == name
@@ -155,7 +154,7 @@ fn find_indexed<const PAIRS: bool>(bytes: &[u8], count: usize, name: &[u8]) -> O
         for half in [0, 8] {
             let tags = group[half..].first_chunk().copied().unwrap_or_default();
             let differing = u64::from_le_bytes(tags) ^ wanted;
-            // The high bit of every byte that is 0, and of some above it that are 1: names decide.
+            // Sets the high bit of every zero byte. False positives are filtered by comparing names.
             let mut zeros = differing.wrapping_sub(ONES) & !differing & (ONES << 7);
             while zeros != 0 {
                 let within = half + zeros.trailing_zeros() as usize / 8;
@@ -209,7 +208,7 @@ pub fn at<const PAIRS: bool>(block: &Block, index: usize) -> Option<(&[u8], &[u8
     ))
 }
 
-/// Attaches `value` to `name`; a new member comes last. Answers whether it is new.
+/// Sets the value of `name`, appending it if absent. Returns whether it is new.
 #[inline]
 pub fn insert<const PAIRS: bool>(
     block: &mut Block,
@@ -222,13 +221,13 @@ pub fn insert<const PAIRS: bool>(
     }
 }
 
-/// Another tail in the place of so many bytes.
+/// The length of the current tail, and the bytes that replace it.
 pub type Tail<'t> = (usize, &'t [u8]);
 
-/// Behind the records is none.
+/// For blocks without a tail.
 pub const NO_TAIL: Tail<'_> = (0, b"");
 
-/// Appends a member that is not there yet.
+/// Appends a member, which must be absent.
 pub fn push<const PAIRS: bool>(
     block: &mut Block,
     name: &[u8],
@@ -253,7 +252,7 @@ pub fn push<const PAIRS: bool>(
     Ok(())
 }
 
-/// Makes room in the index for one member more than `count`; makes it where there is none.
+/// Grows or creates the index for `count + 1` members.
 fn extend_index<const PAIRS: bool>(block: &mut Block, count: usize) {
     let (before, after) = (index_bytes(count), index_bytes(count + 1));
     if before == after {
@@ -279,7 +278,7 @@ fn set_entry(index: &mut [u8], member: usize, tag: u8, offset: u16) {
     index[offset_at(member)..offset_at(member) + 2].copy_from_slice(&offset.to_le_bytes());
 }
 
-/// Gives a member that was found another value.
+/// Replaces the value of `found`.
 pub fn replace<const PAIRS: bool>(
     block: &mut Block,
     name: &[u8],
@@ -305,7 +304,7 @@ pub fn replace<const PAIRS: bool>(
     Ok(())
 }
 
-/// Moves the places of `members` in the index, where there is one.
+/// Shifts the offsets of `members` in the index, if there is one.
 fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, by: isize) {
     if index_bytes(block.count()) == 0 || by == 0 {
         return;
@@ -317,7 +316,7 @@ fn shift_offsets(block: &mut Block, members: std::ops::Range<usize>, by: isize) 
     }
 }
 
-/// Takes a member out; the last one takes its number. Answers whether it was there.
+/// Removes a member; the last one takes its index. Returns whether it existed.
 #[inline]
 pub fn remove<const PAIRS: bool>(block: &mut Block, name: &[u8]) -> bool {
     let found = find::<PAIRS>(block, name);
@@ -327,14 +326,14 @@ pub fn remove<const PAIRS: bool>(block: &mut Block, name: &[u8]) -> bool {
     found.is_some()
 }
 
-/// Takes the member number `index` out; the last one takes its number.
+/// Removes member `index`; the last one takes its index.
 pub fn remove_at<const PAIRS: bool>(block: &mut Block, index: usize) {
     if let Some(found) = locate::<PAIRS>(block, index) {
         remove_found::<PAIRS>(block, found, NO_TAIL);
     }
 }
 
-/// Takes a member out that was found; the last one takes its number.
+/// Removes `found`; the last member takes its index.
 pub fn remove_found<const PAIRS: bool>(
     block: &mut Block,
     found: Found,
@@ -375,12 +374,12 @@ pub fn remove_found<const PAIRS: bool>(
     }
 }
 
-/// Members by their number, each in O(1).
+/// O(1) access to members by index.
 #[derive(Debug, Clone)]
 pub struct RandomAccess<'b, const PAIRS: bool> {
     bytes: &'b [u8],
     records: &'b [u8],
-    /// Where they begin when no index says it.
+    /// The record offsets, if the block has no index.
     starts: [u16; UNINDEXED_MAX],
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Checks all that can be asked, and the index.
+/// Checks iteration, access by index and lookup against the model.
 fn check<const PAIRS: bool>(block: &Block, model: &[(Vec<u8>, Vec<u8>)]) {
     let pairs = model.iter().map(|(name, value)| (&name[..], &value[..]));
     assert!(iter::<PAIRS>(block).eq(pairs.clone()));

@@ -1,25 +1,24 @@
-//! A stretch of a long list.
+//! A run: one node of a large list.
 
 use crate::rt::memory::good_size;
 
 use super::elements::{self, ElementBuffer, End};
 
-/// Bytes that a run has room for, unless its only element is longer: few enough that a change in it moves
-/// little, enough that reaching an index goes by few runs.
+/// A run's capacity, unless its only element is longer. Balances the bytes moved per change against the runs walked per
+/// lookup.
 pub const RUN_BYTES: usize = 2048;
 
-/// Elements one behind the other (`elements`), with room to spare at both ends: there they come and go
-/// without a move of the others.
+/// Packed `elements` with spare capacity at both ends, so that pushes and pops move no other element.
 #[derive(Debug, Clone)]
 pub struct Run {
     memory: Vec<u8>,
-    /// Where the elements begin. They go to the end.
+    /// The elements occupy `memory[start..]`.
     start: u32,
     count: u32,
 }
 
 impl Run {
-    /// An empty one that grows from this end on, with room for an element of `needed` bytes.
+    /// An empty run for pushes at `end`, with a capacity of at least `needed` bytes.
     pub fn new(end: End, needed: usize) -> Self {
         let capacity = needed.max(RUN_BYTES);
         let mut memory = Vec::with_capacity(capacity);
@@ -42,13 +41,13 @@ impl Run {
         }
     }
 
-    /// Bytes that fit in all.
+    /// The unused capacity at both ends together.
     #[inline]
     pub fn free_bytes(&self) -> usize {
         self.memory.capacity() - self.bytes().len()
     }
 
-    /// Cuts the elements from number `index` on off.
+    /// Splits off the elements from `index` on.
     pub fn split_off(&mut self, index: usize) -> Run {
         let at = elements::start_of(self, index);
         let mut tail = Run::new(End::Back, self.bytes().len() - at);
@@ -59,13 +58,13 @@ impl Run {
         tail
     }
 
-    /// Bytes that the allocator gave for it.
+    /// The allocated size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         good_size(self.memory.capacity())
     }
 
-    /// Gives back what a long element left.
+    /// Releases the capacity left by a long element.
     #[cold]
     fn shrink(&mut self) {
         let bytes = self.bytes();

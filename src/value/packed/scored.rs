@@ -1,15 +1,15 @@
-//! Members with scores packed into a block: pairs of [`records`] in the order of their history, and behind
-//! them a byte for each member: their numbers in the order of score, then name.
+//! A packed sorted set: member-score [`records`] in insertion order, followed by one byte per member that lists their
+//! indexes sorted by score, then name.
 //!
-//! A whole score takes the 1 to 6 bytes that it needs, any other 8.
+//! An integer score takes 1 to 6 bytes if it fits; any other takes 8.
 
 use super::records::{self, RandomAccess, UNINDEXED_MAX};
 use super::{Block, Full, PACKED_MAX};
 
-// Numbers are a byte.
+// Member indexes take one byte.
 const _: () = assert!(PACKED_MAX <= 256);
 
-/// Whole scores below this take fewer bytes than a double.
+/// Integer scores below this take fewer bytes than a double.
 const INTEGER_MAX: u64 = 1 << 47;
 
 /// A score as it is packed.
@@ -20,7 +20,7 @@ impl Packed {
     fn new(score: f64) -> Self {
         let integer = score as i64;
         if integer as f64 == score && integer.unsigned_abs() < INTEGER_MAX {
-            // Its bits and one for the sign.
+            // The significant bits, plus the sign.
             let bits = 65 - (integer ^ integer >> 63).leading_zeros() as usize;
             return Packed(integer.to_le_bytes(), bits.div_ceil(8));
         }
@@ -48,7 +48,7 @@ fn unpack(bytes: &[u8]) -> f64 {
     }
 }
 
-/// The members' numbers in order.
+/// The member indexes, sorted by rank.
 #[inline]
 fn order(block: &Block) -> &[u8] {
     let bytes = block.bytes();
@@ -68,24 +68,23 @@ pub fn score(block: &Block, member: &[u8]) -> Option<f64> {
     Some(unpack(records::value(block, found)))
 }
 
-/// Member and score at `index` of the order of their history.
+/// The member and score at `index`, in storage order.
 #[inline]
 pub fn at(block: &Block, index: usize) -> Option<(&[u8], f64)> {
     let (member, score) = records::at::<true>(block, index)?;
     Some((member, unpack(score)))
 }
 
-/// Members and scores in the order of their history.
+/// Members and scores in storage order.
 pub fn iter(block: &Block) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
     records::iter::<true>(block).map(|(member, score)| (member, unpack(score)))
 }
 
-/// How many members from the lowest on satisfy `before`, which holds for none behind one for which it does
-/// not.
+/// The number of lowest-ranked members that satisfy `before`, which must be true only for a prefix.
 #[inline]
 pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> usize {
     if block.count() <= UNINDEXED_MAX {
-        // Where one has to walk, their order does not help.
+        // Without an index, a linear scan beats a binary search.
         let members = iter(block);
         return members
             .filter(|(member, score)| before(member, *score))
@@ -98,14 +97,14 @@ pub fn partition_point(block: &Block, before: impl Fn(&[u8], f64) -> bool) -> us
     })
 }
 
-/// How many members come before this one, which need not be there.
+/// The number of members that sort before (score, member), which need not exist.
 fn rank_of(block: &Block, member: &[u8], score: f64) -> usize {
     partition_point(block, |name, other| {
         other < score || (other == score && name < member)
     })
 }
 
-/// The place of a member, 0 the lowest, and its score.
+/// A member's zero-based rank and its score.
 pub fn rank(block: &Block, member: &[u8]) -> Option<(usize, f64)> {
     let found = records::find::<true>(block, member)?;
     let score = unpack(records::value(block, found));
@@ -116,7 +115,7 @@ fn rank_of_number(block: &Block, index: usize) -> Option<usize> {
     memchr::memchr(index as u8, order(block))
 }
 
-/// Members and scores of the ranks `start..end`, which are there.
+/// Members and scores of the ranks `start..end`, which must be in range.
 pub fn range(
     block: &Block,
     start: usize,
@@ -129,7 +128,7 @@ pub fn range(
     })
 }
 
-/// Gives a member a score, whether or not it is there. Answers its score before.
+/// Adds a member or updates its score. Returns the previous score.
 pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64>, Full> {
     let packed = Packed::new(score);
     let Some(found) = records::find::<true>(block, member) else {
@@ -151,7 +150,7 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
         rank_of(block, member, score),
     );
     records::replace::<true>(block, member, found, packed.bytes())?;
-    // The new rank counts the member itself where it moves up.
+    // If the member moves up, the new rank includes the member itself.
     if new > old {
         order_mut(block)[old..new].rotate_left(1);
     } else {
@@ -160,7 +159,7 @@ pub fn insert(block: &mut Block, member: &[u8], score: f64) -> Result<Option<f64
     Ok(Some(before))
 }
 
-/// Takes a member out. Answers its score.
+/// Removes a member and returns its score.
 pub fn remove(block: &mut Block, member: &[u8]) -> Option<f64> {
     let found = records::find::<true>(block, member)?;
     let score = unpack(records::value(block, found));
@@ -183,7 +182,7 @@ fn remove_found(block: &mut Block, found: records::Found, rank: usize) {
     let mut order = [0; PACKED_MAX];
     order[..=last].copy_from_slice(self::order(block));
     order.copy_within(rank + 1..=last, rank);
-    // The last member takes the number of the one that goes.
+    // The last member takes the removed member's index.
     if let Some(position) = memchr::memchr(last as u8, &order[..last]) {
         order[position] = found.index as u8;
     }

@@ -8,11 +8,10 @@ use crate::rt::memory::good_size;
 
 use super::Block;
 
-/// What the first byte of a large form says; a block begins with 0.
+/// The first byte of a large form. A block starts with 0.
 const LARGE: u8 = 1;
 
-/// A packed collection, or a large one of the type `L`: 8 bytes that are never 0, and that may lie at any
-/// address.
+/// A packed collection, or a large one of type `L`: a non-null 8-byte pointer with an alignment of 1.
 #[repr(C, packed)]
 pub struct Thin<L>(NonNull<u8>, PhantomData<Box<Large<L>>>);
 
@@ -40,7 +39,7 @@ unsafe impl<L: Sync> Sync for Thin<L> {}
 impl<L> Thin<L> {
     #[inline]
     pub fn packed(block: Block) -> Self {
-        // SAFETY: a block is a pointer in a transparent wrapper. Ownership goes over to the result.
+        // SAFETY: a block is a pointer in a transparent wrapper. Ownership moves to the result.
         let pointer = unsafe { std::mem::transmute::<Block, NonNull<u8>>(block) };
         Thin(pointer, PhantomData)
     }
@@ -62,7 +61,7 @@ impl<L> Thin<L> {
     #[inline]
     pub fn view(&self) -> View<'_, L> {
         if self.is_large() {
-            // SAFETY: its first byte says that `large` made it. The borrow is the result's.
+            // SAFETY: the first byte shows that `large` created it. The result borrows `self`.
             View::Large(unsafe { &self.0.cast::<Large<L>>().as_ref().content })
         } else {
             // SAFETY: `packed` made it from a block, which is this pointer in a transparent wrapper.
@@ -73,7 +72,7 @@ impl<L> Thin<L> {
     #[inline]
     pub fn view_mut(&mut self) -> ViewMut<'_, L> {
         if self.is_large() {
-            // SAFETY: as in `view`; the borrow is for changing, and so is the result's.
+            // SAFETY: as in `view`; the result borrows `self` mutably.
             ViewMut::Large(unsafe { &mut self.0.cast::<Large<L>>().as_mut().content })
         } else {
             // SAFETY: as in `view`. When the block moves, its new address is written here.
@@ -81,7 +80,7 @@ impl<L> Thin<L> {
         }
     }
 
-    /// Moves the block to another place in memory where its own `is_sparse`. A large form stays.
+    /// Reallocates a packed block if its address `is_sparse`. A large form is not moved.
     pub fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
         if is_sparse(self.0.as_ptr())
             && let ViewMut::Packed(block) = self.view_mut()

@@ -1,20 +1,20 @@
-//! Blocks: entries of a stream side by side in one allocation.
+//! Stream blocks: consecutive entries packed into one allocation.
 //!
 //! Each entry is a record, packed as in `packed.rs`:
 //!
 //! | part | meaning |
 //! |---|---|
 //! | length | bytes of what follows |
-//! | head | bit 0: deleted; the others: where in the block the names of its fields stand, 0 where they are here |
-//! | ms | of its id, less that of the block's first id |
-//! | seq | of its id; less that of the block's first id where ms is 0 |
-//! | names | only where head says so: their length, then each of them |
-//! | values | each of them |
+//! | head | bit 0: deleted; other bits: block offset of the field names, or 0 if they are in this record |
+//! | ms | the id's time, minus that of the block's first id |
+//! | seq | the id's sequence number; minus that of the block's first id if ms is 0 |
+//! | names | only if the offset is 0: total length, then each name |
+//! | values | each value |
 //!
-//! So an entry that has the same fields as one before it does not store their names again. A deleted
-//! one is marked; [`Block::compact`] leaves it out.
+//! Entries with the same fields thus share one list of names. Deletion sets a flag, and [`Block::compact`] drops
+//! flagged records.
 //!
-//! These bytes are in images as they are: whoever changes them changes the layout of images.
+//! Images hold these bytes verbatim, so changing the layout changes the image format.
 
 use crate::limits::{STREAM_BLOCK_BYTES_MAX, STREAM_BLOCK_ENTRIES_MAX};
 use crate::value::encoding::EncodingLimits;
@@ -25,10 +25,10 @@ use super::packed::{
     number_bytes, put_number, put_text, take_number, take_text, text_bytes, texts,
 };
 
-/// Lists of names that a new entry is compared with: the first ones of the block.
+/// The number of name lists per block that new entries can share.
 const LISTS_MAX: usize = 8;
 
-/// Bytes that a record takes at most besides names and values.
+/// A record's maximum overhead, excluding names and values.
 const NUMBERS_BYTES_MAX: usize = 32;
 
 const _: () = assert!(
@@ -51,40 +51,40 @@ impl<'b> StreamEntry<'b> {
     }
 }
 
-/// Entries whose ids lie between those of two other blocks.
+/// A contiguous range of a stream's entries.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Block {
     /// At most the id of any entry, and above that of any entry of the block before.
     pub first: StreamId,
-    /// The id of the entry that came last, deleted or not.
+    /// The id of the last appended entry, even if it is deleted.
     pub last: StreamId,
     bytes: Vec<u8>,
-    /// Entries that are there.
+    /// The number of live entries.
     pub live: u32,
-    /// Records of those that are deleted.
+    /// The number of records flagged as deleted.
     dead: u32,
-    /// Where the first lists of names stand, 0 behind the last: what the records say, for quick use.
+    /// The cached offsets of the first name lists; 0 for unused slots.
     lists: [u16; LISTS_MAX],
 }
 
-/// A record as it lies in its block.
+/// A decoded record.
 struct Record<'b> {
-    /// Where its head stands.
+    /// The offset of the head.
     head_at: usize,
     is_deleted: bool,
-    /// Where it has names of its own.
+    /// The offset of the name list, if the record has its own.
     names_at: Option<usize>,
     entry: StreamEntry<'b>,
-    /// Where the next one begins.
+    /// The offset of the next record.
     end: usize,
 }
 
-/// Bytes of a block that has more than one entry.
+/// The size limit of a block with more than one entry.
 pub(super) fn bytes_max(limits: &EncodingLimits) -> usize {
     bounded(limits.stream_bytes, STREAM_BLOCK_BYTES_MAX)
 }
 
-/// A setting, of which 0 means that there is no limit, within what is possible here.
+/// Clamps a setting to `max`. A setting of 0 means `max`.
 fn bounded(setting: usize, max: usize) -> usize {
     match setting {
         0 => max,
@@ -93,7 +93,7 @@ fn bounded(setting: usize, max: usize) -> usize {
 }
 
 impl Block {
-    /// One that begins with this id, and has room for so many bytes.
+    /// An empty block that starts at id `first`.
     pub fn new(first: StreamId, capacity: usize) -> Block {
         Block {
             first,
@@ -106,20 +106,19 @@ impl Block {
         self.bytes.len()
     }
 
-    /// Bytes that it could still take without a new allocation.
+    /// The unused capacity.
     pub fn spare_bytes(&self) -> usize {
         self.bytes.capacity() - self.bytes.len()
     }
 
-    /// Whether an entry whose fields take so many bytes is to come into this block, and not into a new
-    /// one.
+    /// Whether an entry with `field_bytes` of fields fits within the block limits.
     pub fn fits(&self, field_bytes: usize, limits: &EncodingLimits) -> bool {
         let entries_max = bounded(limits.stream_entries, STREAM_BLOCK_ENTRIES_MAX);
         self.bytes.len() + NUMBERS_BYTES_MAX + field_bytes <= bytes_max(limits)
             && ((self.live + self.dead) as usize) < entries_max
     }
 
-    /// Appends an entry, whose id is above those of all that are there.
+    /// Appends an entry, whose id must be above those of all live entries.
     pub fn push<'f>(
         &mut self,
         id: StreamId,
@@ -152,13 +151,13 @@ impl Block {
         self.live += 1;
     }
 
-    /// The entries that are there, in order.
+    /// The live entries, in order.
     pub fn entries(&self) -> impl Iterator<Item = StreamEntry<'_>> {
         let live = self.records().filter(|record| !record.is_deleted);
         live.map(|record| record.entry)
     }
 
-    /// Deletes an entry. Answers whether it was there.
+    /// Deletes an entry. Returns whether it existed.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let mut records = self.records();
         let found = records.find(|record| record.entry.id == id && !record.is_deleted);
@@ -177,7 +176,7 @@ impl Block {
         }
     }
 
-    /// Deletes so many entries from the front.
+    /// Deletes the first `count` live entries.
     pub fn delete_front(&mut self, count: usize) {
         let (mut at, mut left) = (0, count);
         while left > 0
@@ -202,12 +201,12 @@ impl Block {
         self.dead += 1;
     }
 
-    /// Whether more of its entries are deleted than are there.
+    /// Whether deleted entries outnumber live ones.
     pub fn is_sparse(&self) -> bool {
         self.dead > self.live
     }
 
-    /// Gives back the memory of deleted entries, if it is much, and what was kept for further ones.
+    /// Drops deleted records if the block is sparse, and releases unused capacity.
     pub fn compact(&mut self) {
         if self.is_sparse() {
             let mut block = Block::new(self.first, self.bytes.len() / 2);
@@ -227,8 +226,8 @@ impl Block {
     }
 
     /// # Errors
-    /// Where the bytes hold anything else than entries, these are not in order, or they are more than a
-    /// block may have: each may refer to names as long as a block.
+    /// The entries are malformed or out of order, or the block is empty or oversized. The size is limited because each
+    /// entry may refer to a name list as long as the block.
     pub fn read_image(reader: &mut ImageReader<'_>) -> Result<Block, ImageError> {
         let mut block = Block::new(StreamId::read_image(reader)?, 0);
         block.last = StreamId::read_image(reader)?;
@@ -321,7 +320,7 @@ impl Block {
         })
     }
 
-    /// Where the same names stand already.
+    /// The offset of an existing list of the same names.
     fn find_list<'f>(&self, names: impl Iterator<Item = &'f [u8]> + Clone) -> Option<u64> {
         let mut lists = self.lists.iter().take_while(|at| **at != 0);
         let found = lists.find(|at| {
@@ -332,7 +331,7 @@ impl Block {
         found.map(|at| u64::from(*at))
     }
 
-    /// Takes note of a list of names, if it is among the first.
+    /// Caches the offset of a name list, if a slot is free.
     fn cache_list(&mut self, at: usize) {
         let free = self.lists.iter_mut().find(|list| **list == 0);
         if let (Some(list), Ok(at)) = (free, u16::try_from(at)) {

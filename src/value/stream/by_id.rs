@@ -1,7 +1,7 @@
-//! Records in the order of their ids, in pieces side by side.
+//! Records sorted by id, stored in a deque of pages.
 //!
-//! Ids mostly come in their order, and go in it: then every piece but the first and the last is full. Else
-//! neighbours that have become small are put together.
+//! Ids are mostly inserted and removed in order, so all pages but the first and last are full. Otherwise, small
+//! neighbouring pages are merged.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -11,14 +11,14 @@ use crate::rt::discard;
 
 use super::StreamId;
 
-/// Records of a piece: what is moved at most when one comes or goes.
+/// Records per page, which bounds the work of an insertion or removal.
 const PAGE_RECORDS_MAX: usize = 128;
 
-/// What has an id.
+/// An item keyed by a stream id.
 pub trait Record: Copy + Send + 'static {
     fn id(&self) -> StreamId;
 
-    /// Since when it is as it is, in Unix ms; 0 where nobody asks for that.
+    /// The time of the last update, in Unix ms; 0 if the type does not track it.
     #[inline]
     fn since_ms(&self) -> u64 {
         0
@@ -35,7 +35,7 @@ impl Record for StreamId {
 #[derive(Debug, Clone)]
 struct Page<R> {
     records: Vec<R>,
-    /// None of them is older. Exact after [`ById::oldest`] has looked.
+    /// A lower bound on the records' `since_ms`. Exact after [`ById::oldest`] has visited the page.
     since_ms: u64,
 }
 
@@ -48,10 +48,10 @@ impl<R: Record> Page<R> {
 
 #[derive(Debug, Clone)]
 pub struct ById<R: Record> {
-    /// None is empty.
+    /// No page is empty.
     pages: VecDeque<Page<R>>,
     len: usize,
-    /// Records that there is memory for.
+    /// The total capacity of the pages, in records.
     capacity: usize,
 }
 
@@ -85,7 +85,7 @@ impl<R: Record> ById<R> {
         Some(self.pages[at].records[index])
     }
 
-    /// Puts a record in, or in the place of the one that has its id. O(log n) and at most a piece moved.
+    /// Inserts or replaces a record. O(log n + page size).
     pub fn insert(&mut self, record: R) {
         let (mut at, mut index) = match self.find(record.id()) {
             Ok((at, index)) => {
@@ -126,7 +126,7 @@ impl<R: Record> ById<R> {
         self.len += 1;
     }
 
-    /// O(log n) and at most a piece moved.
+    /// O(log n + page size).
     pub fn remove(&mut self, id: StreamId) -> Option<R> {
         let (at, index) = self.find(id).ok()?;
         let records = &mut self.pages[at].records;
@@ -146,13 +146,13 @@ impl<R: Record> ById<R> {
         Some(record)
     }
 
-    /// All in order.
+    /// All records, in id order.
     pub fn iter(&self) -> impl Iterator<Item = R> {
         let records = self.pages.iter().flat_map(|page| &page.records);
         records.copied()
     }
 
-    /// Those from this id on. O(log n) to the first.
+    /// The records from `id` on. O(log n) to the first.
     pub fn from(&self, id: StreamId) -> impl Iterator<Item = R> {
         let (at, index) = self.find(id).unwrap_or_else(|index| index);
         let first = self.pages.get(at);
@@ -162,15 +162,15 @@ impl<R: Record> ById<R> {
         first.iter().chain(others).copied()
     }
 
-    /// No record is older than this; `None` where there is none. O(pieces).
+    /// A lower bound on all records' `since_ms`, or `None` if empty. O(pages).
     pub fn since_ms(&self) -> Option<u64> {
         self.pages.iter().map(|page| page.since_ms).min()
     }
 
-    /// Records that are as they are since `until_ms` or longer, the oldest first, `limit` at most. O(pieces), and
-    /// those looked at whose records may be among these.
+    /// Returns up to `limit` records last updated at or before `until_ms`, oldest first. O(pages + records of the
+    /// candidate pages).
     pub fn oldest(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
-        // What is next: a record, or a piece that has not been looked at.
+        // A min-heap of records and of pages not yet expanded.
         let mut next = BinaryHeap::new();
         for (at, page) in self.pages.iter().enumerate() {
             if page.since_ms <= until_ms {
@@ -201,7 +201,7 @@ impl<R: Record> ById<R> {
         self.capacity * size_of::<R>() + self.pages.capacity() * size_of::<Page<R>>()
     }
 
-    /// The piece and the place in it where a record is, or would be.
+    /// The page and index of a record, or its insertion point.
     fn find(&self, id: StreamId) -> Result<(usize, usize), (usize, usize)> {
         let after = self
             .pages
@@ -212,7 +212,7 @@ impl<R: Record> ById<R> {
         index.map(|index| (at, index)).map_err(|index| (at, index))
     }
 
-    /// Puts a small piece and a neighbour together, if they are small even then.
+    /// Merges a small page with a neighbour if together they fill at most half a page.
     fn join(&mut self, at: usize) {
         let is_small = |first: usize| {
             let both = self.pages.get(first).zip(self.pages.get(first + 1));
@@ -232,7 +232,7 @@ impl<R: Record> ById<R> {
         }
     }
 
-    /// Lets `change` change a piece, and takes account of its memory.
+    /// Applies `change` to a page and updates the capacity.
     fn change(&mut self, at: usize, change: impl FnOnce(&mut Vec<R>)) {
         let records = &mut self.pages[at].records;
         self.capacity -= records.capacity();
@@ -242,7 +242,7 @@ impl<R: Record> ById<R> {
 }
 
 impl<R: Record> Drop for ById<R> {
-    /// Many are freed on another thread.
+    /// Frees a large collection on another thread.
     fn drop(&mut self) {
         if self.pages.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.pages));

@@ -1,8 +1,7 @@
-//! A group of consumers: who was given which entries, and has not acknowledged them.
+//! A consumer group and its pending entries list (PEL).
 //!
-//! A pending entry is one record of 32 bytes, in the order of the ids, and its id once more in the order of
-//! its consumer's. Consumers have numbers, by which pending entries know them. A number says nothing to
-//! anybody else: on another replica it may be another one.
+//! A pending entry is a 32-byte record, sorted by id; its consumer also lists the id. Records refer to consumers by
+//! number. These numbers are internal and may differ between replicas.
 //!
 //! An entry that `XNACK` has released is pending without a consumer, and is claimed before all others. A
 //! delivery count that does not fit into a record's 32 bits is kept in a map beside the records.
@@ -33,7 +32,7 @@ pub struct Pending {
     pub id: StreamId,
     /// When it was last delivered; 0 if it was released since.
     pub delivered_ms: u64,
-    /// How often.
+    /// The delivery count.
     pub deliveries: u64,
     consumer: u32,
 }
@@ -44,7 +43,7 @@ impl Pending {
         self.consumer == UNOWNED
     }
 
-    /// Whether it has been idle for so long. A released entry always has.
+    /// Whether it has been idle for at least `idle_ms`. A released entry always has.
     pub fn is_idle_for(&self, idle_ms: u64, now_ms: u64) -> bool {
         self.is_released() || now_ms.saturating_sub(self.delivered_ms) >= idle_ms
     }
@@ -79,15 +78,15 @@ impl Record for Stored {
 #[derive(Debug, Clone)]
 pub struct Consumer {
     pub name: Box<[u8]>,
-    /// When it asked for something last.
+    /// The time of the last attempt to read or claim.
     pub seen_ms: u64,
-    /// When it was given something last.
+    /// The time of the last delivery.
     pub active_ms: Option<u64>,
     pending: ById<StreamId>,
 }
 
 impl Consumer {
-    /// How many entries are pending with it.
+    /// The number of its pending entries.
     pub fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -95,25 +94,25 @@ impl Consumer {
 
 #[derive(Debug, Clone, Default)]
 pub struct Group {
-    /// The highest id that was delivered, or what was set in its place.
+    /// The last delivered id, unless overridden by `XGROUP SETID`.
     pub last_id: StreamId,
-    /// How many entries the stream had up to that one, where that is known.
+    /// The number of entries added to the stream up to `last_id`, if known.
     pub entries_read: Option<u64>,
     pending: ById<Stored>,
     /// Released entries in the order of their release.
     released: BTreeMap<u64, StreamId>,
     /// Delivery counts above `u32::MAX`.
     wide_counts: BTreeMap<StreamId, u64>,
-    /// By number. Nothing pending belongs to a number without a consumer.
+    /// Indexed by consumer number. No pending entry refers to an empty slot.
     consumers: Vec<Option<Consumer>>,
-    /// Numbers in the order of the names.
+    /// Consumer numbers, sorted by name.
     order: Vec<u32>,
     /// Bytes of all names.
     name_bytes: usize,
 }
 
 impl Group {
-    /// One without consumers that has been given all up to this id.
+    /// An empty group that has read up to `last_id`.
     pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Group {
         Group {
             last_id,
@@ -132,13 +131,13 @@ impl Group {
         self.pending.from(id).map(|stored| self.unpack(stored))
     }
 
-    /// Those of one consumer.
+    /// One consumer's pending entries from `id` on.
     pub fn pending_of(&self, consumer: &Consumer, id: StreamId) -> impl Iterator<Item = Pending> {
         let ids = consumer.pending.from(id);
         ids.filter_map(|id| self.pending_at(id))
     }
 
-    /// The first pending entry and the last.
+    /// The lowest and highest pending id.
     pub fn pending_bounds(&self) -> Option<(StreamId, StreamId)> {
         let ends = self.pending.first().zip(self.pending.last());
         ends.map(|(first, last)| (first.id, last.id))
@@ -153,7 +152,7 @@ impl Group {
         self.released.values().copied()
     }
 
-    /// Entries that are pending since `until_ms` or longer, released ones and then the oldest first, `limit` at most.
+    /// Returns up to `limit` entries delivered at or before `until_ms`: released ones first, then the oldest.
     pub fn oldest_pending(&mut self, until_ms: u64, limit: usize) -> Vec<Pending> {
         let released = self.released().take(limit);
         let mut found: Vec<Pending> = released.filter_map(|id| self.pending_at(id)).collect();
@@ -162,7 +161,7 @@ impl Group {
         found
     }
 
-    /// None is pending for longer; `None` where none is.
+    /// A lower bound on the pending entries' delivery times. `None` if nothing is pending.
     pub fn pending_since_ms(&self) -> Option<u64> {
         match self.released.is_empty() {
             true => self.pending.since_ms(),
@@ -170,19 +169,18 @@ impl Group {
         }
     }
 
-    /// The name of the consumer that a pending entry is with; empty for a released one.
+    /// The name of a pending entry's consumer; empty if it was released.
     pub fn consumer_of(&self, pending: Pending) -> &[u8] {
         let consumer = self.consumer_by_number(pending.consumer);
         consumer.map_or(&[], |consumer| &*consumer.name)
     }
 
-    /// In the order of their names.
+    /// The consumers, sorted by name.
     pub fn consumers(&self) -> impl Iterator<Item = &Consumer> {
         let numbers = self.order.iter();
         numbers.filter_map(|number| self.consumer_by_number(*number))
     }
 
-    /// How many there are.
     pub fn consumer_count(&self) -> usize {
         self.order.len()
     }
@@ -192,7 +190,7 @@ impl Group {
         self.consumer_by_number(self.order[position])
     }
 
-    /// A consumer asks for something; one that is new joins the group. Answers whether it is.
+    /// Updates a consumer's seen time, creating it if absent. Returns whether it is new.
     pub fn touch_consumer(&mut self, name: &[u8], now_ms: u64) -> bool {
         let is_new = self.position_of(name).is_err();
         let number = self.get_or_add_consumer(name, now_ms);
@@ -202,7 +200,7 @@ impl Group {
         is_new
     }
 
-    /// Says when a consumer was given something last.
+    /// Sets a consumer's active time.
     pub fn set_active(&mut self, name: &[u8], active_ms: Option<u64>) {
         let number = self
             .position_of(name)
@@ -212,8 +210,7 @@ impl Group {
         }
     }
 
-    /// Takes a consumer out, and all that is pending with it. Answers how much that was; `None` where it is
-    /// not there.
+    /// Removes a consumer and its pending entries. Returns their number, or `None` if there is no such consumer.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let position = self.position_of(name).ok()?;
         let number = self.order.remove(position);
@@ -226,7 +223,7 @@ impl Group {
         Some(consumer.pending.len())
     }
 
-    /// Gives an entry to a consumer, whoever had it before.
+    /// Makes an entry pending for a consumer, replacing any previous owner.
     pub fn assign(
         &mut self,
         name: &[u8],
@@ -249,7 +246,7 @@ impl Group {
         self.store(id, sequence, deliveries, UNOWNED);
     }
 
-    /// A pending entry was read again by who has it.
+    /// Records another delivery of a pending entry to its current owner.
     pub fn redeliver(&mut self, id: StreamId, now_ms: u64, rules: StreamRules) {
         if let Some(pending) = self.pending_at(id).filter(|one| !one.is_released()) {
             let deliveries = rules.capped(pending.deliveries.saturating_add(1));
@@ -257,7 +254,7 @@ impl Group {
         }
     }
 
-    /// An entry is pending no more. Answers whether it was.
+    /// Removes a pending entry. Returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(stored) = self.pending.remove(id) else {
             return false;
@@ -266,7 +263,7 @@ impl Group {
         true
     }
 
-    /// Inserts or replaces a pending entry, and updates all that refers to it.
+    /// Inserts or replaces a pending entry, and updates the secondary indexes.
     fn store(&mut self, id: StreamId, stamp: u64, deliveries: u64, number: u32) {
         let before = self.pending.get(id);
         if let Some(before) = before {
@@ -291,7 +288,7 @@ impl Group {
         }
     }
 
-    /// Removes what refers to a record. Its consumer keeps the id if it is also the `next` one.
+    /// Removes a record from the secondary indexes. Its consumer keeps the id if it is also the `next` owner.
     fn unlink(&mut self, stored: Stored, next: Option<u32>) {
         if stored.deliveries == u32::MAX {
             self.wide_counts.remove(&stored.id);
@@ -326,7 +323,7 @@ impl Group {
         self.consumers.get(number as usize)?.as_ref()
     }
 
-    /// Where a name stands among the others, or would.
+    /// Binary-searches `order` for a consumer name.
     fn position_of(&self, name: &[u8]) -> Result<usize, usize> {
         let name_of = |number: &u32| {
             self.consumer_by_number(*number)
@@ -336,7 +333,7 @@ impl Group {
             .binary_search_by(|number| name_of(number).cmp(name))
     }
 
-    /// The number of a consumer, which joins the group if it is not there.
+    /// Returns a consumer's number, creating the consumer if absent.
     fn get_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> u32 {
         let position = match self.position_of(name) {
             Ok(position) => return self.order[position],
@@ -361,7 +358,7 @@ impl Group {
     /// Bytes on the heap, estimated. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.pending.heap_bytes()
-            // Its id with the consumer.
+            // Each consumer's copy of its pending ids.
             + self.pending.len() * size_of::<StreamId>()
             + self.consumers.capacity() * size_of::<Option<Consumer>>()
             + self.order.capacity() * size_of::<u32>()
@@ -369,12 +366,12 @@ impl Group {
             + (self.released.len() + self.wide_counts.len()) * TREE_ENTRY_BYTES
     }
 
-    /// What stands for it in an image: itself, its consumers, and the pending entries.
+    /// The number of parts in the group's image: a header, the consumers and the pending entries.
     pub(super) fn parts(&self) -> usize {
         1 + self.order.len() + self.pending.len()
     }
 
-    /// Appends some of its parts; an image is all of them.
+    /// Appends a range of the image's parts.
     pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         if parts.start == 0 {
             self.last_id.write_image(out);
@@ -394,7 +391,7 @@ impl Group {
             out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
             out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
         }
-        // Replicas know consumers by the order of their names.
+        // Images identify consumers by their position in name order, which is the same on every replica.
         let mut positions = vec![0; self.consumers.len()];
         for (position, number) in (0u32..).zip(&self.order) {
             positions[*number as usize] = position;
@@ -415,7 +412,7 @@ impl Group {
     }
 
     /// # Errors
-    /// Where names or ids are not in order, or an entry is pending with an unknown consumer.
+    /// Names or ids are out of order, or a pending entry has an unknown consumer.
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Group, ImageError> {
         let known = |number: u64| Some(number).filter(|number| *number != NONE);
         let mut group = Group {

@@ -1,11 +1,11 @@
-//! What a stream does for its groups: gives them entries, and knows how far they are.
+//! A stream's consumer group operations: delivering and claiming entries.
 
 use std::ops::Range;
 
 use super::group::{Group, Pending};
 use super::{Idempotency, Stream, StreamId};
 
-/// Pending entries that are looked at for each that may be claimed: more may have been deleted.
+/// Candidates examined per entry to claim, since some may have been deleted.
 const CANDIDATES_PER_CLAIM: usize = 10;
 
 /// Which behaviour of consumer groups applies: a log entry replays by the rules that it was written under.
@@ -18,7 +18,7 @@ pub enum StreamRules {
 }
 
 impl StreamRules {
-    /// A delivery count, or the highest there is.
+    /// Clamps a delivery count to the maximum.
     pub fn capped(self, deliveries: u64) -> u64 {
         deliveries.min(match self {
             StreamRules::V1 => u32::MAX.into(),
@@ -27,33 +27,33 @@ impl StreamRules {
     }
 }
 
-/// How a consumer claims entries.
+/// The parameters of a claim.
 #[derive(Debug, Clone, Copy)]
 pub struct Claim<'c> {
     pub group: &'c [u8],
     pub consumer: &'c [u8],
     pub now_ms: u64,
-    /// What was delivered since is left to who has it.
+    /// Entries idle for less than this are not claimed.
     pub idle_ms_min: u64,
-    /// When the entry counts as delivered.
+    /// The delivery time to set.
     pub delivered_ms: u64,
-    /// How often it counts as delivered; `None`: as often as before.
+    /// The delivery count to set; `None` continues the previous count.
     pub deliveries: Option<u64>,
-    /// That it is delivered now counts.
+    /// Whether the claim increments the delivery count.
     pub counts_delivery: bool,
-    /// Entries that are pending with nobody are given as well.
+    /// Whether to claim entries that are not pending (`FORCE`).
     pub force: bool,
     pub rules: StreamRules,
 }
 
-/// What became of a claim.
+/// The result of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Claimed {
-    /// The consumer has it.
+    /// The entry now belongs to the consumer.
     Yes,
-    /// It is not pending, or not for long enough.
+    /// The entry is not pending, or not idle for long enough.
     No,
-    /// The entry was deleted: it is pending no more.
+    /// The entry had been deleted, so its pending record was removed.
     Deleted,
 }
 
@@ -67,21 +67,21 @@ impl Stream {
         self.groups.get(name)
     }
 
-    /// Puts a group there, in the place of one that has its name.
+    /// Adds or replaces a group.
     pub fn put_group(&mut self, name: &[u8], group: Group) {
         self.remove_group(name);
         self.group_bytes += bytes(name, &group);
         self.groups.insert(name.into(), group);
     }
 
-    /// Answers whether it was there.
+    /// Returns whether the group existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let group = self.groups.remove(name);
         self.group_bytes -= group.as_ref().map_or(0, |group| bytes(name, group));
         group.is_some()
     }
 
-    /// Lets `change` change a group, if it is there.
+    /// Applies `change` to a group, if it exists.
     pub fn change_group<R>(
         &mut self,
         name: &[u8],
@@ -94,8 +94,8 @@ impl Stream {
         Some(result)
     }
 
-    /// Gives a consumer the next entries of a group, `limit` at most. They are pending with it, unless it
-    /// `needs_ack` none. Answers the ids of the first and the last.
+    /// Delivers up to `limit` new entries to a consumer. They become pending if `needs_ack`. Returns the first and last
+    /// id.
     pub fn deliver(
         &mut self,
         group: &[u8],
@@ -151,8 +151,7 @@ impl Stream {
         claimed.unwrap_or(Claimed::No)
     }
 
-    /// Has a consumer claim what is pending for long enough, the oldest first, `limit` at most. Answers how each
-    /// was pending before.
+    /// Claims up to `limit` sufficiently idle entries, oldest first. Returns their previous pending records.
     pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<Pending> {
         let Some(until_ms) = claim.now_ms.checked_sub(claim.idle_ms_min) else {
             return Vec::new();
@@ -166,14 +165,13 @@ impl Stream {
         claimed.take(limit).collect()
     }
 
-    /// Whether a group has an entry pending, or has not come to its id yet. Where the entry is makes no
-    /// difference.
+    /// Whether any group has yet to read or acknowledge `id`, whether or not the entry exists.
     pub fn is_unacknowledged(&self, id: StreamId) -> bool {
         let awaits = |group: &Group| group.last_id < id || group.pending_at(id).is_some();
         self.groups.values().any(awaits)
     }
 
-    /// Has an entry be pending with no group.
+    /// Removes `id` from the pending entries of every group.
     pub fn remove_references(&mut self, id: StreamId) {
         for (name, group) in &mut self.groups {
             self.group_bytes -= bytes(name, group);
@@ -182,14 +180,14 @@ impl Stream {
         }
     }
 
-    /// What a running comparison of replicas may look at by itself: a group, a consumer, a pending entry,
-    /// a producer's message.
+    /// The number of parts that replica comparison can sample separately: groups, consumers, pending entries and
+    /// producers' messages.
     pub(in crate::value) fn group_parts(&self) -> usize {
         let messages = self.idempotency().map_or(0, Idempotency::parts);
         self.groups.values().map(Group::parts).sum::<usize>() + messages
     }
 
-    /// Appends some of these.
+    /// Appends a range of those parts.
     pub(in crate::value) fn write_group_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         let mut start = 0;
         for (name, group) in &self.groups {

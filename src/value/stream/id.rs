@@ -2,8 +2,7 @@
 
 use crate::value::field::{ImageError, ImageReader};
 
-/// What an entry is called: a time in ms, and a number among those of the same time. `0-0` is no
-/// entry's.
+/// An entry id: a time in ms and a sequence number. No entry has the id `0-0`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     pub ms: u64,
@@ -17,7 +16,7 @@ impl StreamId {
         seq: u64::MAX,
     };
 
-    /// The id behind this one; none is behind the highest.
+    /// The next id, or `None` for the maximum.
     pub fn next(self) -> Option<StreamId> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(StreamId { seq, ..self }),
@@ -28,7 +27,7 @@ impl StreamId {
         }
     }
 
-    /// The id before this one; none is before `0-0`.
+    /// The previous id, or `None` for `0-0`.
     pub fn previous(self) -> Option<StreamId> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(StreamId { seq, ..self }),

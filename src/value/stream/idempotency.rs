@@ -1,14 +1,14 @@
-//! Recent messages of idempotent producers (`XADD .. IDMP`), by which a repeated message is recognized.
+//! Tracks recent messages of idempotent producers (`XADD .. IDMP`) to detect duplicates.
 //!
-//! A producer names each message with an idempotent id, its iid. The stream remembers which entry that
-//! became, whether or not the entry is still there.
+//! A producer tags each message with an idempotent id (iid). The stream maps it to the resulting entry id, even after
+//! that entry is deleted.
 //!
 //! Invariants
-//! - A producer's messages are forgotten in the order of their arrival: when it has more than the window's
-//!   size, or when the time in the entry's id is older than the window's duration.
+//! - A producer's messages are dropped in arrival order: when they exceed the window's size, or when the time in the
+//!   entry id is older than the window's duration.
 //! - No clock is read here. Expired messages stay in memory until a write passes its log time to
 //!   [`Idempotency::expire`], and reads leave them out.
-//! - No producer is without messages, and none has an empty name.
+//! - Every producer has at least one message and a non-empty name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,7 +19,7 @@ use crate::value::field::{ImageError, ImageReader, put_count, put_field};
 
 use super::StreamId;
 
-/// Estimated bytes besides the name: of a message, and of a producer with its first B-tree node.
+/// The estimated overhead, excluding names, of a message and of a producer with its first B-tree node.
 const MESSAGE_BYTES: usize = 112;
 const PRODUCER_BYTES: usize = 560;
 
@@ -30,7 +30,7 @@ struct Producer {
     by_iid: BTreeMap<Arc<[u8]>, StreamId>,
 }
 
-/// What a stream knows of its idempotent producers.
+/// A stream's deduplication state for idempotent producers.
 #[derive(Debug, Clone)]
 pub struct Idempotency {
     window: IdempotencyWindow,
@@ -62,13 +62,13 @@ impl Idempotency {
         self.window
     }
 
-    /// Whether it says no more than its absence would.
+    /// Whether this is the default state, which need not be stored.
     pub fn is_default(&self) -> bool {
         let is_unused = self.messages == 0 && self.added == 0 && self.duplicates == 0;
         is_unused && self.window == IdempotencyWindow::DEFAULT
     }
 
-    /// Changes the window. A different one forgets all messages, as in Redis.
+    /// Sets the window. A change drops all messages, as in Redis.
     pub fn set_window(&mut self, window: IdempotencyWindow) {
         if window != self.window {
             *self = Idempotency {
@@ -79,8 +79,7 @@ impl Idempotency {
         }
     }
 
-    /// The entry that a message became, unless that is forgotten by `now_ms`. O(log n + expired messages
-    /// of the producer).
+    /// The entry id of a message, unless it has expired by `now_ms`. O(log n + expired messages of the producer).
     pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
         let producer = self.producers.get(producer)?;
         let id = *producer.by_iid.get(iid)?;
@@ -88,7 +87,7 @@ impl Idempotency {
         (!expired.any(|other| other == iid)).then_some(id)
     }
 
-    /// How many producers and messages are remembered at `now_ms`. O(expired messages).
+    /// The numbers of producers and messages tracked at `now_ms`. O(expired messages).
     pub fn tracked(&self, now_ms: u64) -> (usize, usize) {
         let (mut producers, mut messages) = (self.producers.len(), self.messages);
         let oldest = self.by_age.iter();
@@ -101,10 +100,10 @@ impl Idempotency {
         (producers, messages)
     }
 
-    /// Remembers a message as the producer's newest, also if its iid is known. O(log n).
+    /// Records a message as the producer's newest, even if its iid is already known. O(log n).
     ///
     /// # Panics
-    /// When the producer's name is empty: callers refuse it.
+    /// The producer's name is empty. Callers must check that.
     pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
         assert!(!producer.is_empty(), "a producer has a name");
         let (name, mut producer) = self.take(producer);
@@ -194,12 +193,12 @@ impl Idempotency {
             + self.name_bytes
     }
 
-    /// What stands for it in an image: its window and counters, and each message.
+    /// The number of parts in the image: a header and each message.
     pub(super) fn parts(&self) -> usize {
         1 + self.messages
     }
 
-    /// Appends some of its parts; an image is all of them.
+    /// Appends a range of the image's parts.
     pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
         if parts.start == 0 {
             out.extend_from_slice(&self.window.duration_s.to_le_bytes());
@@ -221,7 +220,7 @@ impl Idempotency {
     }
 
     /// # Errors
-    /// Where the first message has no producer, or a producer has an iid twice or too many.
+    /// The first message has no producer, or a producer has duplicate or too many iids.
     pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Idempotency, ImageError> {
         let mut idempotency = Idempotency::new(IdempotencyWindow {
             duration_s: reader.u32()?,

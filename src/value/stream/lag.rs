@@ -1,13 +1,13 @@
 //! How far a consumer group has read: `entries-read` and `lag` of `XINFO GROUPS`.
 //!
-//! A group counts the entries that it is given. The count is exact while no entry ahead of the group is
+//! A group counts the entries delivered to it. The count is exact while no entry ahead of the group is
 //! deleted or trimmed. Otherwise it is derived from the stream's own counters, which works only at the two
 //! ends of the stream.
 
 use super::{Group, Stream, StreamId, StreamRules};
 
 impl Stream {
-    /// How many entries a group has not been given, where that is known.
+    /// The number of entries not yet delivered to a group, if known.
     pub fn lag(&self, group: &Group, rules: StreamRules) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -27,7 +27,7 @@ impl Stream {
         Some(self.entries_added.saturating_sub(read?))
     }
 
-    /// A group's `entries-read` once it has been given these entries.
+    /// A group's `entries-read` after the delivery of `ids`.
     pub(super) fn read_after(
         &self,
         group: &Group,
@@ -60,7 +60,7 @@ impl Stream {
         }
     }
 
-    /// How many entries there ever were up to this id, where no deletion has blurred that.
+    /// The number of entries ever added up to `id`, or `None` if it cannot be derived from the stream's counters.
     pub fn added_up_to(&self, id: StreamId, rules: StreamRules) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);

@@ -1,17 +1,16 @@
-//! Streams: entries in the order of their ids, which only grow.
+//! Streams: entries ordered by strictly increasing ids.
 //!
-//! A deque of blocks, each with some hundred entries packed into one allocation (`block.rs`). An id is
-//! found by a binary search for its block and a walk through it; what is trimmed goes block by block from
-//! the front, and its memory with it.
+//! A stream is a deque of blocks, each with about a hundred entries in one allocation (`block.rs`). A lookup
+//! binary-searches the blocks and scans one. Trimming frees blocks from the front.
 //!
 //! Invariants
-//! - Ids grow from entry to entry, and every new one is above `last_id`, which outlives the entry that had it.
-//! - No block is empty. A stream may be: it stays in the keyspace, since it knows its last id.
-//! - Where one block ends and the next begins is part of the value, and so of its image: approximate
-//!   trimming takes whole blocks, on every replica the same.
+//! - Every new id is above `last_id`, which is retained when its entry is deleted.
+//! - No block is empty. An empty stream stays in the keyspace, to preserve its last id.
+//! - Block boundaries are part of the value and its image, so approximate trimming removes the same blocks on every
+//!   replica.
 //!
-//! Groups of consumers (`group.rs`) stand beside the blocks and refer to entries by id. What is deleted or
-//! trimmed may still be pending there. So may the messages of idempotent producers (`idempotency.rs`).
+//! Consumer groups (`group.rs`) and idempotent producers (`idempotency.rs`) refer to entries by id, and may still refer
+//! to deleted or trimmed ones.
 
 mod block;
 mod by_id;
@@ -46,7 +45,7 @@ pub use id::StreamId;
 pub use idempotency::Idempotency;
 pub use trim::{References, Trim, TrimPlan, TrimTo};
 
-/// Entries with ids that only grow.
+/// A stream with its consumer groups.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
     blocks: VecDeque<Block>,
@@ -64,7 +63,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// An empty stream. It keeps the idempotency window that the settings have now.
+    /// An empty stream with the currently configured idempotency window.
     pub fn new(limits: &EncodingLimits) -> Stream {
         let mut stream = Stream::default();
         stream.set_idempotency(Idempotency::new(limits.stream_window));
@@ -75,7 +74,7 @@ impl Stream {
         self.idempotency.as_deref()
     }
 
-    /// The same for changing; the stream has one from now on.
+    /// Borrows the idempotency state mutably, creating it if absent.
     pub fn idempotency_mut(&mut self) -> &mut Idempotency {
         let default = || Box::new(Idempotency::new(IdempotencyWindow::DEFAULT));
         self.idempotency.get_or_insert_with(default)
@@ -102,22 +101,22 @@ impl Stream {
         self.len == 0
     }
 
-    /// How many blocks there are.
+    /// The number of blocks.
     pub fn blocks(&self) -> usize {
         self.blocks.len()
     }
 
-    /// The highest id that was ever given, or what was set in its place.
+    /// The id of the last entry added, unless overridden by `XSETID`.
     pub fn last_id(&self) -> StreamId {
         self.last_id
     }
 
-    /// The highest id of an entry that was deleted, but for trimming.
+    /// The highest deleted id. Trimming does not count.
     pub fn max_deleted_id(&self) -> StreamId {
         self.max_deleted_id
     }
 
-    /// How many entries there ever were.
+    /// The number of entries ever added.
     pub fn entries_added(&self) -> u64 {
         self.entries_added
     }
@@ -135,7 +134,7 @@ impl Stream {
     /// Appends an entry. O(size of the entry).
     ///
     /// # Panics
-    /// When `id` is not above the last one: callers refuse it.
+    /// `id` is not above the last id. Callers must check that.
     pub fn append<'f>(
         &mut self,
         id: StreamId,
@@ -155,23 +154,23 @@ impl Stream {
         self.last_id = id;
     }
 
-    /// Begins a new block behind the last one, which is complete with this.
+    /// Compacts the last block and starts a new one.
     fn open_block(&mut self, first: StreamId, limits: &EncodingLimits) {
         let mut capacity = 0;
         if let Some(last) = self.blocks.len().checked_sub(1) {
-            // What follows will most likely become as large.
+            // The new block will probably reach the same size.
             capacity = self.blocks[last].bytes().min(block::bytes_max(limits));
             self.change_block(last, Block::compact);
         }
         self.blocks.push_back(Block::new(first, capacity));
     }
 
-    /// Whether an entry with this id is there. O(log n + entries of a block).
+    /// Whether an entry with this id exists. O(log n + entries of a block).
     pub fn contains(&self, id: StreamId) -> bool {
         self.range(id, id).next().is_some()
     }
 
-    /// Deletes an entry. Answers whether it was there. O(log n + entries of a block).
+    /// Deletes an entry. Returns whether it existed. O(log n + entries of a block).
     pub fn delete(&mut self, id: StreamId) -> bool {
         let at = self.block_of(id);
         if at >= self.blocks.len() || !self.change_block(at, |block| block.delete(id)) {
@@ -192,7 +191,7 @@ impl Stream {
             .take_while(move |entry| entry.id <= to)
     }
 
-    /// The same entries, the last first.
+    /// Like `range`, in reverse order.
     pub fn range_back(
         &self,
         from: StreamId,
@@ -207,8 +206,7 @@ impl Stream {
             .take_while(move |entry| entry.id >= from)
     }
 
-    /// Sets what is known of the entries that there were. `last_id` is not below the id of any entry that
-    /// is there.
+    /// Sets the stream's counters, as `XSETID` does. `last_id` must not be below the id of any existing entry.
     pub fn set_ids(
         &mut self,
         last_id: StreamId,
@@ -230,7 +228,7 @@ impl Stream {
         }
     }
 
-    /// Lets `change` change a block, and takes account of its bytes.
+    /// Applies `change` to a block and updates the byte count.
     fn change_block<R>(&mut self, at: usize, change: impl FnOnce(&mut Block) -> R) -> R {
         let block = &mut self.blocks[at];
         self.entry_bytes -= block.bytes();
@@ -239,14 +237,14 @@ impl Stream {
         result
     }
 
-    /// Gives back memory of a block that lost entries.
+    /// Removes or compacts a block after deletions.
     fn reclaim_block(&mut self, at: usize) {
         let block = &self.blocks[at];
         if block.live == 0 {
             self.entry_bytes -= block.bytes();
             self.blocks.remove(at);
         } else if block.is_sparse() && at + 1 < self.blocks.len() {
-            // The last one keeps its deleted entries: they count for when it is full.
+            // The last block keeps its deleted entries, since they count towards its limit.
             self.change_block(at, Block::compact);
         }
     }
@@ -263,7 +261,7 @@ impl Stream {
         }
     }
 
-    /// Appends what is known of the whole, and these blocks.
+    /// Appends the stream's counters and the given blocks.
     pub(super) fn write_part(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
         self.last_id.write_image(out);
         self.max_deleted_id.write_image(out);
@@ -314,7 +312,7 @@ impl Stream {
 }
 
 impl Drop for Stream {
-    /// A large one is freed on another thread.
+    /// Frees a large stream on another thread.
     fn drop(&mut self) {
         if self.blocks.len() > INLINE_FREE_ELEMENTS_MAX {
             discard(std::mem::take(&mut self.blocks));

@@ -1,15 +1,14 @@
-//! Numbers and texts side by side: a number takes 7 bits a byte, the lowest first (LEB128), and a text
-//! has its length before it.
+//! The primitives of stream blocks: LEB128 integers and length-prefixed strings.
 
 use std::iter;
 
-/// Bytes of a number, packed.
+/// The encoded size of an integer.
 pub(super) fn number_bytes(number: u64) -> usize {
     let bits = u64::BITS - (number | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
 
-/// Bytes of a text, packed.
+/// The encoded size of a string.
 pub(super) fn text_bytes(text: &[u8]) -> usize {
     number_bytes(text.len() as u64) + text.len()
 }
@@ -27,7 +26,7 @@ pub(super) fn put_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// Takes a number off the front. `None` where there is none.
+/// Consumes an integer. `None` if it is truncated or too long.
 #[inline]
 pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
@@ -42,7 +41,7 @@ pub(super) fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Takes a text off the front. `None` where there is none.
+/// Consumes a string. `None` if it is truncated.
 #[inline]
 pub(super) fn take_text<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = usize::try_from(take_number(bytes)?).ok()?;
@@ -51,7 +50,7 @@ pub(super) fn take_text<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     Some(text)
 }
 
-/// Takes texts off the front until there are no more.
+/// Iterates over consecutive strings.
 pub(super) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     iter::from_fn(move || take_text(&mut bytes))
 }

@@ -6,7 +6,7 @@ use super::*;
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What a stream is to be: its entries in order.
+/// A stream's expected state.
 #[derive(Default)]
 struct Model {
     entries: Vec<(StreamId, Fields)>,
@@ -46,7 +46,7 @@ fn read_back(image: &[u8]) -> Result<Stream, ImageError> {
     Ok(stream)
 }
 
-/// Few kinds of entries, some with names that no other has, some empty or large.
+/// Random fields: mostly common names, and sometimes unique, empty or large ones.
 fn random_fields(rng: &mut TestRng) -> Fields {
     let value = |rng: &mut TestRng| match rng.below(30) {
         0 => vec![b'v'; 200],
@@ -82,7 +82,7 @@ impl Model {
         self.entries_added += 1;
     }
 
-    /// An id that is there, mostly.
+    /// A random id, usually of an existing entry.
     fn pick(&self, rng: &mut TestRng) -> StreamId {
         let ids = self.entries.len();
         match rng.below(8) {
@@ -175,7 +175,7 @@ impl Model {
     }
 }
 
-/// A stream, and one that comes out of an image now and then, go through the same.
+/// Applies the same operations to a second stream that is periodically reloaded from its image.
 #[test]
 fn stream_matches_a_vector_model() {
     for seed in 0..24 {
@@ -191,7 +191,7 @@ fn stream_matches_a_vector_model() {
                 0..4 => model.delete(&mut rng, &mut streams),
                 4 => model.trim(&mut rng, &mut streams),
                 5 if step % 7 == 0 => {
-                    // An id that was given may come again once its entry is gone.
+                    // An id can be reused once its entry is deleted.
                     let newest = model.entries.last().map_or(StreamId::MIN, |entry| entry.0);
                     model.last_id = newest.max(id(model.last_id.ms, 0));
                     (model.max_deleted_id, model.entries_added) = (id(0, 1), 5000);
@@ -213,7 +213,7 @@ fn stream_matches_a_vector_model() {
     }
 }
 
-/// What a group is to be: who has which entries, since when and how often.
+/// A group's expected pending entries: consumer, delivery time and delivery count.
 type PendingModel = BTreeMap<StreamId, (String, u64, u64)>;
 
 fn model_of(group: &Group) -> PendingModel {
@@ -239,7 +239,7 @@ fn check_group(group: &Group, expected: &PendingModel) {
     }
 }
 
-/// One group, and one that comes out of an image now and then, go through the same.
+/// Applies the same operations to a second group that is periodically reloaded from its image.
 #[test]
 fn group_matches_a_map_model() {
     for seed in 0..8 {
@@ -298,7 +298,7 @@ fn group_matches_a_map_model() {
     }
 }
 
-/// Redis takes some 170 bytes.
+/// Redis needs about 170 bytes.
 #[test]
 fn a_pending_entry_takes_under_60_bytes() {
     let mut stream = job_events(200_000);
@@ -337,7 +337,7 @@ fn job_events(count: u64) -> Stream {
 fn names_are_stored_once_and_memory_shrinks() {
     let mut stream = job_events(50_000);
     let full = stream.heap_bytes();
-    // Value by value 9 + 5 + 7 bytes, and 8 for their lengths and all the rest.
+    // The values take 9 + 5 + 7 bytes, plus 8 for lengths and other overhead.
     assert!(full / 50_000 <= 30, "{full}");
     let trim = |length, is_approximate| Trim {
         to: TrimTo::Length(length),

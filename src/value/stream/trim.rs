@@ -1,4 +1,4 @@
-//! Trimming: what goes from the front of a stream.
+//! Trimming: removes a stream's oldest entries.
 
 use crate::limits::INLINE_FREE_ELEMENTS_MAX;
 use crate::rt::discard;
@@ -6,12 +6,12 @@ use crate::rt::discard;
 use super::block::Block;
 use super::{Stream, StreamId};
 
-/// Up to where a stream is trimmed.
+/// The threshold of a trim.
 #[derive(Debug, Clone, Copy)]
 pub enum TrimTo {
-    /// No more than so many entries stay.
+    /// `MAXLEN`: keep at most this many entries.
     Length(usize),
-    /// No entry below this id stays.
+    /// `MINID`: remove the entries below this id.
     Id(StreamId),
 }
 
@@ -25,13 +25,13 @@ impl TrimTo {
     }
 }
 
-/// What happens to an entry that is to be deleted while consumer groups refer to it.
+/// How a deletion treats an entry that consumer groups refer to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum References {
     /// `KEEPREF`: it is deleted, and stays pending.
     #[default]
     Keep,
-    /// `DELREF`: it is deleted, and is pending no more.
+    /// `DELREF`: it is deleted, along with its pending records.
     Delete,
     /// `ACKED`: it stays until every group has read and acknowledged it.
     Acked,
@@ -41,23 +41,23 @@ pub enum References {
 #[derive(Debug, Clone, Copy)]
 pub struct Trim {
     pub to: TrimTo,
-    /// Only whole blocks go, so that more may stay. As in Redis, this holds only with [`References::Keep`].
+    /// Remove only entire blocks, which may leave extra entries. As in Redis, applies only with [`References::Keep`].
     pub is_approximate: bool,
-    /// How many entries go at most.
+    /// The maximum number of entries to remove.
     pub limit: usize,
     pub references: References,
 }
 
-/// What a trim takes away.
+/// The entries that a trim would remove.
 #[derive(Debug, Clone, Default)]
 pub struct TrimPlan {
-    /// Whole blocks from the front.
+    /// The number of leading blocks to remove.
     blocks: usize,
-    /// Entries of the block behind them.
+    /// The number of entries to remove from the next block.
     entries: usize,
-    /// In place of those two, where some entries have to stay: blocks by index, each with the ids that go.
+    /// Used instead of `blocks` and `entries` if some entries must stay: block indexes, each with the ids to remove.
     scattered: Vec<(usize, Vec<StreamId>)>,
-    /// Ids that go and are to be pending no more.
+    /// Removed ids whose pending records must be removed too.
     pending: Vec<StreamId>,
 }
 
@@ -66,7 +66,7 @@ impl TrimPlan {
         self.blocks + self.entries == 0 && self.scattered.is_empty()
     }
 
-    /// The ids of which the new length does not tell: those that go out of order, or stop being pending.
+    /// The ids that the new length does not imply: those removed out of order, and those that stop being pending.
     pub fn into_ids(self) -> Vec<StreamId> {
         let scattered = self.scattered.into_iter().flat_map(|(_, ids)| ids);
         scattered.chain(self.pending).collect()
@@ -74,8 +74,8 @@ impl TrimPlan {
 }
 
 impl Stream {
-    /// What `trim` would take away now. O(blocks that go + entries of a block); where groups count, O(entries
-    /// that are looked at) for each group.
+    /// Computes what `trim` would remove. O(removed blocks + entries of a block); for `DELREF` and `ACKED`, O(visited
+    /// entries) per group.
     pub fn plan_trim(&self, trim: &Trim) -> TrimPlan {
         match trim.references {
             References::Acked if !self.groups.is_empty() => self.plan_acknowledged(trim),
@@ -88,7 +88,7 @@ impl Stream {
         }
     }
 
-    /// The ids at the front that go with `plan` and are pending in a group.
+    /// The ids that `plan` removes and that are pending in a group.
     fn pending_in(&self, plan: &TrimPlan) -> Vec<StreamId> {
         let Some(first) = self.first().filter(|_| !plan.is_empty()) else {
             return Vec::new();
@@ -102,8 +102,8 @@ impl Stream {
         pending.filter(|id| self.contains(*id)).collect()
     }
 
-    /// Skips the entries that a group awaits. As in Redis, it ends
-    /// with the first block that an unconditional trim would not remove as a whole.
+    /// Skips entries that some group has not acknowledged. As in Redis, stops after the first block that an
+    /// unconditional trim would not remove entirely.
     fn plan_acknowledged(&self, trim: &Trim) -> TrimPlan {
         let read_by_all = self.groups.values().map(|group| group.last_id).min();
         let (mut plan, mut removed) = (TrimPlan::default(), 0);
@@ -154,13 +154,13 @@ impl Stream {
         plan
     }
 
-    /// Takes away what was found by [`Stream::plan_trim`] just before. Answers how many entries went.
+    /// Applies a plan just computed by [`Stream::plan_trim`]. Returns the number of removed entries.
     pub fn trim(&mut self, plan: TrimPlan) -> usize {
         let before = self.len;
         for id in plan.pending {
             self.remove_references(id);
         }
-        // From the back: a block that goes moves those after it.
+        // Go backwards, since removing a block shifts the later indexes.
         for (at, ids) in plan.scattered.iter().rev() {
             self.change_block(*at, |block| block.delete_all(ids));
             self.len -= ids.len();

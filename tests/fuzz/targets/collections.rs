@@ -1,4 +1,4 @@
-//! Any bytes as steps of a collection's history:
+//! Fuzzes operations on collections:
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz collections`.
 
 #![no_main]

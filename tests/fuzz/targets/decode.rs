@@ -1,4 +1,4 @@
-//! Any bytes into the decoder of requests:
+//! Fuzzes the request decoder:
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz decode tests/fuzz/seeds/decode`.
 
 #![no_main]
@@ -7,7 +7,7 @@
 mod decode;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    // By all of the input, which is a request from its first byte to its last, as the seeds are.
+    // Derived from a checksum, not a prefix byte, so that the whole input is a request, as in the seeds.
     let cut = data.iter().fold(0, |sum: u8, byte| sum.wrapping_add(*byte));
     decode::check(cut, data);
 });

@@ -1,4 +1,4 @@
-//! Any bytes into the handshake of clients that encrypt:
+//! Fuzzes the server's TLS handshake:
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz handshake tests/fuzz/seeds/handshake`.
 
 #![no_main]

@@ -1,4 +1,4 @@
-//! Any bytes as an RDB file:
+//! Fuzzes the RDB reader:
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz rdb tests/fuzz/seeds/rdb`.
 
 #![no_main]

@@ -1,4 +1,4 @@
-//! Users belong to the whole cluster.
+//! Users are replicated to the whole cluster.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn setuser_and_deluser_apply_on_every_node() {
         assert_eq!(connection.run("SET a:1 x"), ok());
         let refused = error("NOPERM No permissions to access a key");
         assert_eq!(connection.run("SET b:1 x"), refused);
-        // Scripts run on every node, each time with the rights of who sent them.
+        // Scripts run on every node with the sender's permissions.
         let script = ["EVAL", "return redis.pcall('set', 'b:1', 'x')", "0"];
         let reply = connection.call(&script).expect("a reply");
         assert_eq!(
@@ -30,7 +30,7 @@ fn setuser_and_deluser_apply_on_every_node() {
         );
     }
     cluster.expect_equal_digests();
-    // He outlives the leader.
+    // The user survives a failover.
     let leader = cluster.leader();
     cluster.kill(leader);
     let other = cluster.leader();
@@ -79,7 +79,7 @@ fn a_node_that_has_not_joined_rejects_commands_with_loading() {
     let unreachable = cluster.address(1);
     cluster.start(0, &["--join", &unreachable]);
     let mut connection = cluster.connect(0);
-    // It waits for as long as it may still hear from the others.
+    // A request may be held for a while, in case the node reaches its cluster.
     for request in [
         "SET a 1",
         "AUTH foo",

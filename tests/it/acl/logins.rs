@@ -1,4 +1,4 @@
-//! Connections and their users: who is let in, how fast, and who has to go.
+//! Authentication, its throttling, and disconnecting clients that lose access.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::kit::{
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-/// The fields of the newest entry of `ACL LOG`, by name.
+/// A field of the newest `ACL LOG` entry.
 fn newest_log_field(client: &mut TestClient, name: &str) -> Value {
     let log = client.run("ACL LOG 1");
     let fields = log.elements()[0].elements();
@@ -25,7 +25,7 @@ fn a_wrong_password_delays_only_its_own_connection() {
         let started = Instant::now();
         let mut guesser: Vec<TestClient> = (0..4).map(|_| server.client()).collect();
         for wire in &mut guesser {
-            // What stands behind it waits as well.
+            // The requests pipelined after the failed AUTH wait too.
             wire.send("AUTH alice wrong\r\nAUTH alice right\r\nACL WHOAMI\r\n");
         }
         for wire in &mut guesser {
@@ -47,7 +47,7 @@ fn a_wrong_password_delays_only_its_own_connection() {
     });
 }
 
-/// Whether writes are answered after a wrong password was counted and before it is answered.
+/// Whether a write completes while the reply to a wrong password is being delayed.
 fn writes_overtake_a_refusal(server: &Server, client: &mut TestClient) -> bool {
     assert_eq!(client.run("ACL LOG RESET"), ok());
     let mut guesser = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
@@ -122,7 +122,7 @@ fn deluser_or_a_revoked_channel_disconnects_the_client() {
         bob_subscriber.run("SUBSCRIBE news");
         blocked.send("BLPOP list 0\r\n");
         std::thread::sleep(Duration::from_millis(50));
-        // Made anew at once, he is another one.
+        // A user that is recreated at once is still a different user.
         client.send(format!(
             "ACL DELUSER alice\r\nACL SETUSER alice {rules}\r\n"
         ));
@@ -130,7 +130,7 @@ fn deluser_or_a_revoked_channel_disconnects_the_client() {
         for client in [&mut idle, &mut subscriber, &mut waiter] {
             client.expect_close();
         }
-        // Others go on, as long as their rules let them.
+        // Other clients stay connected as long as their rules allow.
         assert_eq!(bob.run("SET a 1"), ok());
         assert_eq!(client.run("ACL SETUSER bob resetchannels &news"), ok());
         assert_eq!(client.run("PUBLISH news one"), integer(1));

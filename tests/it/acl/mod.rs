@@ -1,14 +1,14 @@
-//! Users: who may do what, on every node, and that nobody learns a password.
+//! ACL users: permissions, replication to every node, and password secrecy.
 //!
-//! What commands and rules answer stands in `scripts/*.txt`, each played against a server:
+//! The golden scripts in `scripts/*.txt` hold requests with their expected replies:
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `# text` | says what is shown; the first line must |
-//! | `!as name` | what follows is sent by the connection of this name |
-//! | `> ACL WHOAMI` | a request, with redis-cli's quotes; its reply stands below |
+//! | `# text` | a comment; the first line must be one |
+//! | `!as name` | sends the following requests on the connection of this name |
+//! | `> ACL WHOAMI` | a request, with redis-cli's quotes; its reply follows |
 //!
-//! `GOLDEN_UPDATE=1` writes the replies anew: read the difference before it is committed.
+//! `GOLDEN_UPDATE=1` rewrites the replies: review the diff before you commit it.
 
 mod cluster;
 mod logins;
@@ -31,7 +31,7 @@ fn scripts() -> Vec<PathBuf> {
     paths
 }
 
-/// The script with the replies that its requests get.
+/// Runs a script, and returns it with the actual replies.
 fn run_script(script: &str, server: &Server) -> String {
     let mut actual = String::new();
     let mut clients: HashMap<String, TestClient> = HashMap::new();
@@ -40,7 +40,7 @@ fn run_script(script: &str, server: &Server) -> String {
         if let Some(other) = line.strip_prefix("!as ") {
             name = other.to_string();
         } else if !line.starts_with("> ") && !line.starts_with('#') && !line.is_empty() {
-            // A reply of before.
+            // Skip the recorded reply.
             continue;
         }
         actual.push_str(line);
@@ -54,14 +54,14 @@ fn run_script(script: &str, server: &Server) -> String {
                 Some(reply) => format_reply(&reply),
                 None => "closed".into(),
             };
-            // No line of a reply may look like one of the script.
+            // Escape the reply, so that it cannot be mistaken for a script line.
             actual.push_str(&format!("{}\n", format!("={reply}").replace('\n', "\\n")));
         }
     }
     actual
 }
 
-/// Back to a server that nobody has told of users.
+/// Resets users, the ACL log and the data.
 fn reset(server: &Server) {
     let mut client = server.client();
     for user in client.run("ACL USERS").elements() {

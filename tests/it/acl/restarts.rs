@@ -67,7 +67,7 @@ fn revoked_credentials_stay_revoked_on_a_lone_survivor() {
         cluster.kill(node);
     }
 
-    // The log takes over again.
+    // With a quorum, user changes are replicated through the log again.
     (0..2).for_each(|node| cluster.start(node, &[]));
     let mut operator = log_in(&cluster, 0, "new");
     eventually("there is a leader", || {
@@ -103,7 +103,7 @@ fn a_restarted_member_never_replies_protected_mode_when_a_password_is_set() {
     eventually("it knows its users", || auth(&cluster) == ok());
 }
 
-/// The checkpoint is of the old cluster version, and only the log has the rise.
+/// The checkpoint has the old cluster version, and only the log has the upgrade.
 #[test]
 fn an_upgraded_member_keeps_its_users_over_two_restarts_without_a_quorum() {
     let mut cluster = Cluster::on_loopback(2, 1, &[]);

@@ -1,11 +1,11 @@
-//! Nobody learns a password: not from what is said, shown or kept.
+//! Passwords never appear in replies, MONITOR, logs or files.
 
 use std::fs;
 use std::path::Path;
 
 use crate::kit::{Server, Value, for_each_core_count};
 
-/// In every password of the test.
+/// A substring of every password in the test.
 const SECRET: &str = "s3cr3t";
 
 fn read_all_files(folder: &Path, found: &mut Vec<u8>) {
@@ -13,7 +13,7 @@ fn read_all_files(folder: &Path, found: &mut Vec<u8>) {
         let path = item.expect("an item").path();
         match path.is_dir() {
             true => read_all_files(&path, found),
-            // Some are there for a moment.
+            // A temporary file may be deleted meanwhile.
             false => found.extend(fs::read(&path).unwrap_or_default()),
         }
     }
@@ -84,7 +84,7 @@ fn check(server: &Server) {
     assert!(!found, "a password is on disk");
 }
 
-/// All that a reply says.
+/// All text in a reply.
 fn text(value: &Value) -> String {
     match value {
         Value::Array(items) | Value::Map(items) | Value::Set(items) | Value::Push(items) => {

@@ -1,4 +1,4 @@
-//! What files and options say of users, and what of that outlives a start.
+//! Users from files and start options, and which users survive a restart.
 
 use std::fs;
 
@@ -47,7 +47,7 @@ fn aclfile_is_applied_by_acl_load_and_at_each_start() {
     fs::write(&file, format!("{alice}\n")).expect("a file");
     client.run("ACL SETUSER default >foo");
     assert_eq!(client.run("ACL LOAD"), ok());
-    // Who is not named is gone; the default user stays as it was.
+    // Users missing from the file are deleted, except the default user, which is unchanged.
     let locked = format!("user default on sanitize-payload #{HASH} ~* &* +@all");
     assert_eq!(users(&mut client), format!("{alice}\n{locked}"));
     assert_eq!(as_alice.run("GET a:1"), Value::Nil);
@@ -104,7 +104,7 @@ fn config_file_users_are_loaded_and_rewritten() {
          user alice on sanitize-payload \"#{HASH}\" ~a resetchannels -@all\n\
          user default on sanitize-payload \"#{HASH}\" ~* &* +@all\n"
     );
-    // Behind it stands what the command line says.
+    // The command line's directives follow.
     assert!(text.starts_with(&expected), "{text}");
     assert!(!text.contains("requirepass"), "{text}");
 }

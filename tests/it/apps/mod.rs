@@ -1,9 +1,9 @@
-//! Applications that people have, unchanged from PyPI and npm, against the real binary: each script
-//! beside this file exercises what one is used for.
+//! Real applications, unmodified from PyPI and npm, against the binary. Each script in this folder exercises the
+//! typical use of one.
 //!
 //! - On one node, with one shard and with three, which stand for the many cores of a server.
-//! - On three nodes, with a worker at each, while the leader is killed. Jobs that the application
-//!   confirms are all done; of others, no more are lost than were being popped just then.
+//! - On three nodes, with a worker at each, while the leader is killed. If the application acknowledges jobs, all
+//!   complete; otherwise only those being popped at that time may be lost.
 //!
 //! `scripts/install` puts the applications into `.venv` and into `node_modules` here. To see a script
 //! against Redis itself: `.venv/bin/python tests/it/apps/celery_jobs.py HOST:PORT`, on a server
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use crate::clients::{python, run, timed_command};
 use crate::kit::{Cluster, Forwarder, Script, Server};
 
-/// Numbers of cores that make one shard and three.
+/// Core counts that give one shard and three.
 const CORES: [usize; 2] = [1, 4];
 
 fn nodejs() -> PathBuf {
@@ -26,7 +26,7 @@ fn path(script: &str) -> PathBuf {
     root.join("tests/it/apps").join(script)
 }
 
-/// Runs a script on one node at each of [`CORES`]: at once, as most of the time it waits.
+/// Runs a script on a single node for each of [`CORES`], in parallel, because it mostly waits.
 fn check_single_node(interpreter: &Path, script: &str) {
     std::thread::scope(|scope| {
         for cores in CORES {
@@ -44,7 +44,7 @@ fn check_single_node(interpreter: &Path, script: &str) {
     });
 }
 
-/// Runs a script on three nodes, through one that follows.
+/// Runs a script on three nodes, through a follower.
 fn check_through_follower(interpreter: &Path, script: &str) {
     let cluster = Cluster::of_three(&[]);
     let mut command = timed_command(interpreter);
@@ -55,15 +55,15 @@ fn check_through_follower(interpreter: &Path, script: &str) {
     assert!(output.contains("all well"), "{output}");
 }
 
-/// Where the workers of an application find another node when theirs is gone.
+/// How workers find another node when theirs dies.
 enum Failover {
-    /// They are told of all.
+    /// They are given all addresses.
     ClientSide,
     /// By a [`Forwarder`].
     Forwarded,
 }
 
-/// Runs workers at three nodes, and kills the leader when half of the jobs are under way.
+/// Runs workers at three nodes, and kills the leader when half of the jobs are submitted.
 fn check_failover(interpreter: &Path, script: &str, failover: Failover) {
     let mut cluster = Cluster::of_three(&[]);
     let forwarders: Vec<Forwarder> = match failover {

@@ -1,4 +1,4 @@
-//! Waits that end without a key.
+//! Blocking commands that end without data: by timeout, `CLIENT UNBLOCK`, disconnect or shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ fn blocking_commands_return_nil_on_timeout() {
             assert_eq!(control.run(request), Value::Nil, "{request}");
             assert!(started.elapsed() >= Duration::from_millis(ms), "{request}");
         }
-        // The shortest ends first, whoever came first, and the others wait on.
+        // The shortest timeout fires first, regardless of arrival order; the other client stays blocked.
         let mut long = blocked_client(&server, &mut control, "BLPOP a 600", 1);
         let mut short = blocked_client(&server, &mut control, "BLPOP a 1", 2);
         assert_eq!(clients_stat(&mut control, "clients_in_timeout_table"), 2);
@@ -81,7 +81,7 @@ fn a_disconnected_or_killed_waiter_is_not_served() {
         await_blocked(&mut control, 2);
         let mut half_closed = blocked_client(&server, &mut control, "BLPOP q b 0", 3);
         let mut connected = blocked_client(&server, &mut control, "BLPOP q 0", 4);
-        // Also one that only says that it sends nothing more.
+        // A half-closed connection counts as disconnected.
         half_closed.shutdown_write();
         half_closed.expect_close();
         await_blocked(&mut control, 3);
@@ -94,7 +94,7 @@ fn a_disconnected_or_killed_waiter_is_not_served() {
         killed.expect_close();
         assert_eq!(control.run("EXISTS q never"), integer(0));
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 0);
-        // One that asks and leaves is told what there is.
+        // A client that half-closes after its request still gets an available element.
         control.run("RPUSH q 2");
         let mut brief = server.client();
         brief.send("BLPOP q 0\r\n");
@@ -133,7 +133,7 @@ fn blocking_commands_do_not_block_in_a_transaction() {
     });
 }
 
-/// A pause holds back what would be popped for those who wait, and nobody else.
+/// During a pause no waiter is served, but timeouts still fire.
 #[test]
 fn client_pause_keeps_waiters_blocked() {
     for_each_core_count(|server| {
@@ -180,7 +180,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
         server.stop(libc::SIGTERM);
         assert!(started.elapsed() < Duration::from_secs(30));
         waiters.iter_mut().for_each(|client| client.expect_close());
-        // The log knows nothing of them.
+        // Blocked clients are not in the log.
         server.launch();
         let mut control = server.client();
         assert_eq!(control.run("RPUSH all 1"), integer(1));

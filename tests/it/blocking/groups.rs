@@ -1,5 +1,5 @@
-//! `XREADGROUP` with `BLOCK`: each entry goes to one consumer of a group, who waits longest, and all hear that
-//! their group is gone.
+//! `XREADGROUP` with `BLOCK`: each entry goes to the group's longest-waiting consumer, and deleting the group unblocks
+//! all of them with an error.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use crate::kit::{Value, bulk, for_each_core_count, integer};
 
 use super::{await_blocked, blocked_client, popped};
 
-/// What one consumer is given of one stream: an entry with a field `n`.
+/// The reply for one stream with one entry, which has a field `n`.
 fn entry_reply(key: &str, id: &str, n: &str) -> Value {
     let entry = Value::Array(vec![bulk(id), popped(&["n", n])]);
     let entries = Value::Array(vec![entry]);
@@ -36,19 +36,19 @@ fn each_entry_goes_to_the_longest_waiting_consumer() {
         assert_eq!(other_group.reply(), entry_reply("s", "1-0", "1"));
         assert_eq!(plain.reply(), entry_reply("s", "1-0", "1"));
         await_blocked(&mut control, 1);
-        // What was given wakes nobody, nor what is acknowledged.
+        // Neither a delivered entry nor XACK unblocks a consumer.
         control.run("XACK s g 1");
         control.run("XADD other 5 n 5");
         assert_eq!(second.reply(), entry_reply("other", "5-0", "5"));
-        // Who waits was seen, whether or not there was anything.
+        // A blocked consumer is created even if it gets no entry.
         let consumers = control.run("XINFO CONSUMERS s g");
         assert_eq!(consumers.elements().len(), 2);
-        // What is there already is read at once, and what was read before does not wait.
+        // Available entries are returned at once, and reading the history never blocks.
         control.run("XADD s 2 n 2");
         assert_eq!(first.run(&read("g", "one")), entry_reply("s", "2-0", "2"));
         let again = first.run("XREADGROUP GROUP g one BLOCK 0 STREAMS s 0");
         assert_eq!(again, entry_reply("s", "2-0", "2"));
-        // Several at once go to the first who comes to it; the others wait on.
+        // Entries added together all go to the first consumer; the others stay blocked.
         let mut third = blocked_client(&server, &mut control, &read("g", "three"), 1);
         let mut fourth = blocked_client(&server, &mut control, &read("g", "four"), 2);
         for line in ["MULTI", "XADD s 3 n 3", "XADD s 4 n 4", "EXEC"] {
@@ -88,7 +88,7 @@ fn deleting_the_group_or_stream_unblocks_with_nogroup() {
     });
 }
 
-/// What another consumer has left for long enough comes to who waits, though nobody touches the stream.
+/// Another consumer's entry is delivered once it is idle for long enough, without any write to the stream.
 #[test]
 fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
     for_each_core_count(|server| {
@@ -112,14 +112,14 @@ fn xreadgroup_claim_unblocks_when_an_entry_becomes_idle() {
         assert_eq!((&entry[0], &entry[3]), (&bulk("1-0"), &integer(1)));
         let idle_ms = 300..=waited as i64 + 1;
         assert!(idle_ms.contains(&entry[2].int()), "{reply:?}");
-        // Who waits for something older is woken by what is new.
+        // A new entry also unblocks a claiming consumer.
         await_blocked(&mut control, 1);
         control.run("XADD s 2 n 2");
         let reply = slow.reply();
         let entry = reply.elements()[0].elements()[1].elements()[0].elements();
         let new = [bulk("2-0"), popped(&["n", "2"]), integer(0), integer(0)];
         assert_eq!(entry, new);
-        // A timeout comes first where it ends before.
+        // The BLOCK timeout wins if it expires first.
         let late = "XREADGROUP GROUP g two BLOCK 50 CLAIM 60000 STREAMS s other > >";
         assert_eq!(slow.run(late), Value::Nil);
     });

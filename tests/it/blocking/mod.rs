@@ -1,4 +1,4 @@
-//! Commands that wait for a key, with several clients on one node.
+//! Blocking commands, with several clients on one node.
 
 mod cancellation;
 mod groups;
@@ -9,20 +9,20 @@ mod unblocking;
 
 use crate::kit::{Server, TestClient, Value, bulk, eventually, field};
 
-/// A value of INFO's section on clients.
+/// A number from `INFO clients`.
 fn clients_stat(client: &mut TestClient, name: &str) -> u64 {
     let info = client.run("INFO clients").text();
     field(&info, name).expect(name).parse().unwrap()
 }
 
-/// Waits until so many clients wait.
+/// Waits until `count` clients are blocked.
 fn await_blocked(client: &mut TestClient, count: u64) {
     eventually(&format!("{count} clients wait"), || {
         clients_stat(client, "blocked_clients") == count
     });
 }
 
-/// A client that has sent this and waits, the `count`th of all.
+/// Sends `request` on a new connection, and waits until `count` clients are blocked.
 fn blocked_client(
     server: &Server,
     control: &mut TestClient,
@@ -35,7 +35,7 @@ fn blocked_client(
     client
 }
 
-/// What pops answer: the key, and what came of it.
+/// The reply of a pop: the key and its elements.
 fn popped(parts: &[&str]) -> Value {
     Value::Array(parts.iter().map(bulk).collect())
 }

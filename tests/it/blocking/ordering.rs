@@ -1,4 +1,4 @@
-//! Who is served when, and what an observer may see.
+//! The order in which blocked clients are served, and what other clients can observe.
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
@@ -13,7 +13,7 @@ fn waiters_are_served_in_fifo_order() {
             .collect();
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 2);
         assert_eq!(clients_stat(&mut control, "clients_in_timeout_table"), 0);
-        // Several in one command, several in one pipeline, and one that is left.
+        // Several elements in one command, several in one pipeline, and one with no waiter left.
         assert_eq!(control.run("RPUSH q 0 1 2 3"), integer(4));
         let pushes: String = (4..20).map(|n| format!("RPUSH q {n}\r\n")).collect();
         control.send(pushes);
@@ -26,7 +26,7 @@ fn waiters_are_served_in_fifo_order() {
     });
 }
 
-/// One observer cannot tell it from Redis: whoever pushes hears of it when all is done.
+/// As in Redis, the pusher gets its reply only after all unblocked moves have run.
 #[test]
 fn a_blmove_chain_completes_before_the_push_is_acknowledged() {
     for_each_core_count(|server| {
@@ -72,7 +72,7 @@ fn commands_pipelined_after_a_blocked_one_wait() {
         assert_eq!(client.reply(), popped(&["b", "2"]));
         assert_eq!(client.reply(), Value::Nil);
         assert_eq!(client.reply(), integer(2));
-        // Many at once, where there is enough for them.
+        // Many pipelined pops, with enough elements for all.
         let numbers: Vec<String> = (0..100).map(|n| n.to_string()).collect();
         control.run(&format!("RPUSH a {}", numbers.join(" ")));
         client.send("BLPOP a 0\r\n".repeat(100));
@@ -82,7 +82,7 @@ fn commands_pipelined_after_a_blocked_one_wait() {
     });
 }
 
-/// Keys of one waiter on all shards: each serves it, and it leaves every line.
+/// The waiter's keys span all shards. Any of them serves it, and removes it from every wait queue.
 #[test]
 fn any_of_a_waiters_keys_unblocks_it() {
     for_each_core_count(|server| {
@@ -100,7 +100,7 @@ fn any_of_a_waiters_keys_unblocks_it() {
             assert_eq!(control.run(&format!("LPOP {}", keys[0])), bulk("2"));
             assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 0);
         }
-        // The keys that are there are taken in the order of the request.
+        // If several keys are ready, the first in the request wins.
         control.run("MULTI");
         for key in keys.iter().rev() {
             control.run(&format!("LPUSH {key} x"));
@@ -148,7 +148,7 @@ fn concurrent_workers_pop_each_job_exactly_once() {
             pushing
                 .into_iter()
                 .for_each(|thread| thread.join().unwrap());
-            // What is left is taken before.
+            // Let the workers drain the queues before sending the end markers.
             let mut control = server.client();
             await_blocked(&mut control, workers as u64);
             control.run(&format!("RPUSH jobs{}", " end".repeat(workers)));

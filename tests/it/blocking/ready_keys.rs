@@ -1,10 +1,10 @@
-//! The ways in which a key becomes ready, and those in which it does not.
+//! Which writes make a key ready for blocked clients, and which do not.
 
 use crate::kit::{TestClient, Value, bulk, for_each_core_count, integer, ok};
 
 use super::{await_blocked, blocked_client, clients_stat, popped};
 
-/// Runs each line, and the last one's reply is there only when the waiter has its own.
+/// Runs the commands in `lines`, and asserts that `waiter` then gets `reply`.
 fn expect_woken(control: &mut TestClient, lines: &str, waiter: &mut TestClient, reply: Value) {
     for line in lines.split("; ") {
         let result = control.run(line);
@@ -78,7 +78,7 @@ fn any_command_that_creates_a_sorted_set_unblocks_a_waiter() {
     });
 }
 
-/// Two are pushed and one waits; one is pushed and two wait; it is gone before anybody is served.
+/// Two elements for one waiter, one element for two, and an element removed before any waiter is served.
 #[test]
 fn only_as_many_waiters_are_served_as_there_are_elements() {
     for_each_core_count(|server| {
@@ -121,12 +121,12 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
         }
         assert_eq!(clients_stat(&mut control, "blocked_clients"), 2);
         assert_eq!(clients_stat(&mut control, "total_blocking_keys"), 1);
-        // The list's turn comes first, and it is not for it.
+        // The BLPOP is first in the queue, but is skipped for its type.
         assert_eq!(control.run("ZADD k 1 a"), integer(1));
         assert_eq!(sorted.reply(), popped(&["k", "a", "1"]));
         assert_eq!(control.run("RPUSH k b"), integer(1));
         assert_eq!(list.reply(), popped(&["k", "b"]));
-        // A key of another type is an error at once, and also when a waiter's turn comes.
+        // A wrong type is an error both on arrival and, for a destination, when the waiter is served.
         let wrong = "WRONGTYPE Operation against a key holding the wrong kind of value";
         control.run("SET text x");
         assert!(server.client().run("BLPOP text 0").is_error(wrong));
@@ -137,7 +137,7 @@ fn a_key_of_the_wrong_type_unblocks_no_client() {
     });
 }
 
-/// Once a client has waited with a request, the same request asks first whether it has to again.
+/// When a client repeats a request that blocked, the node first checks, without logging, whether it would block again.
 #[test]
 fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
     for_each_core_count(|server| {

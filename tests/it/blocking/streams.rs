@@ -1,10 +1,10 @@
-//! `XREAD` with `BLOCK`: readers take nothing from each other, and `$` is the end as it was when they came.
+//! `XREAD` with `BLOCK`: every reader gets every entry, and `$` is the last id at the time of the request.
 
 use crate::kit::{Value, bulk, for_each_core_count, integer};
 
 use super::{await_blocked, blocked_client, popped};
 
-/// What is read of one stream: an entry with a field `n`.
+/// The reply for one stream with one entry, which has a field `n`.
 fn entry_reply(key: &str, id: &str, n: &str) -> Value {
     let entry = Value::Array(vec![bulk(id), popped(&["n", n])]);
     Value::Array(vec![bulk(key), Value::Array(vec![entry])])
@@ -27,7 +27,7 @@ fn every_reader_gets_the_entries_after_its_id() {
             after_end.reply(),
             Value::Array(vec![entry_reply("s", "2-0", "2")])
         );
-        // What is there already is read at once.
+        // Available entries are returned at once.
         let reply = after_end.run("XREAD BLOCK 0 STREAMS s 1");
         assert_eq!(reply, Value::Array(vec![entry_reply("s", "2-0", "2")]));
         await_blocked(&mut control, 1);
@@ -63,7 +63,7 @@ fn xread_blocks_only_until_its_timeout_or_a_newer_entry() {
         control.run("MULTI");
         control.run("XREAD BLOCK 0 STREAMS s $");
         assert_eq!(control.run("EXEC"), Value::Array(vec![Value::Nil]));
-        // A stream in whose place another one stands serves whoever it is new to.
+        // A stream renamed onto the key unblocks the readers for which it has newer entries.
         let mut waiter = blocked_client(&server, &mut control, "XREAD BLOCK 0 STREAMS s $", 1);
         control.run("XADD t 9 n 9");
         control.run("RENAME t s");

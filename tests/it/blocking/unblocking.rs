@@ -1,4 +1,4 @@
-//! Which writes end a wait, and with which reply: the same as in Redis.
+//! Compares with Redis which writes unblock a client, and with which reply.
 
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, Value, bulk, eventually, field,
@@ -98,7 +98,7 @@ fn pipeline(control: &mut Connection, lines: &str) {
         .unwrap();
 }
 
-/// What a waiting client gets after a write; nil where it is still blocked.
+/// The reply of a blocked client after `write`; nil if it stays blocked.
 fn outcome([control, waiter]: &mut [Connection; 2], request: &str, write: &str) -> String {
     pipeline(control, SETUP);
     if POPS.contains(&request) {
@@ -116,7 +116,7 @@ fn outcome([control, waiter]: &mut [Connection; 2], request: &str, write: &str) 
     } else {
         pipeline(control, write);
     }
-    // A write is answered only after the clients that it releases.
+    // A write gets its reply only after the clients that it unblocks.
     control.run(&format!("CLIENT UNBLOCK {id}"));
     format_reply(&waiter.reply().unwrap())
 }
@@ -194,7 +194,7 @@ fn the_rest_of_a_pipeline_runs_before_an_unblocked_client() {
 fn eviction_and_expiry_unblock_a_consumer() {
     for_each_core_count(|server| {
         let (mut waiter, mut control) = (connect(&server), connect(&server));
-        // Each of these removes an expired key by itself, unless the leader is first.
+        // Each of these removes an expired key by itself, unless active expiry is first.
         for write in ["XTRIM s MAXLEN 0", "HSET s f v", "INCR s", "PING"] {
             pipeline(&mut control, SETUP);
             block(&mut waiter, &mut control, REQUESTS[0]);
@@ -236,7 +236,7 @@ fn a_claiming_consumer_gets_entries_that_become_idle_while_it_is_blocked() {
         assert_eq!(claimed(plain.reply().unwrap()), bulk("2-0"));
         assert_eq!(claimed(claiming.reply().unwrap()), bulk("2-0"));
 
-        // A released entry is for the claiming consumer alone, however long it would wait otherwise.
+        // An entry released by XNACK goes only to the claiming consumer, whatever its minimum idle time.
         block(&mut plain, &mut control, REQUESTS[0]);
         let request =
             "XREADGROUP GROUP g e BLOCK 9000000000000000000 CLAIM 1000000000 STREAMS other s > >";

@@ -1,4 +1,4 @@
-//! Cluster clients: a single node is a cluster of one, and whoever asks it finds all slots there.
+//! Cluster clients against a single node, which reports itself as a cluster that has all slots.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ fn node_redis_cluster() {
 #[test]
 fn redis_cli_cluster_commands_work() {
     for_each_core_count(|server| {
-        // It manages what says that it is a cluster.
+        // `redis-cli --cluster` needs a server that reports cluster mode.
         server.client().run("CONFIG SET follower-mode redirect");
         let port = server.port().to_string();
         let cli = |words: &[&str]| {
@@ -47,8 +47,8 @@ fn redis_cli_cluster_commands_work() {
     });
 }
 
-/// Up to Redis 8, redis-benchmark refuses a cluster with one master, whoever has it
-/// (redis/redis#13129): until then it must at least understand what it is told.
+/// Up to Redis 8, redis-benchmark refuses any cluster with one master (redis/redis#13129). Those versions must at least
+/// parse the topology.
 #[test]
 fn redis_benchmark_reads_the_cluster() {
     let server = Server::start(1, &[]);

@@ -1,4 +1,4 @@
-//! redis-cli: what operators type, and mass insertion.
+//! redis-cli: interactive commands and mass insertion.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

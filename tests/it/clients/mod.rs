@@ -1,7 +1,7 @@
-//! The clients that people have, against the real binary: each script is a file beside this one.
+//! Real client libraries against the binary. The scripts are in this folder.
 //!
 //! `scripts/install` puts redis-py into `.venv` and the JavaScript clients into `node_modules`
-//! here; Debian has the rest. What is missing is a failure, not a silent pass.
+//! here; Debian has the rest. A missing client is a failure, not a silent pass.
 
 mod benchmark;
 mod cluster;
@@ -20,17 +20,17 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A program that may take five minutes; it ends by itself, should its test be ended before it.
+/// A command for a program with a five-minute limit, so that it exits even if its test is killed.
 pub fn timed_command(name: &Path) -> Command {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", "300"]).arg(name);
     command
 }
 
-/// Runs a program, and answers what it wrote.
+/// Runs a program, and returns its standard output.
 ///
 /// # Panics
-/// When it fails, with everything that it wrote.
+/// If the program fails, with its output.
 pub fn run(name: &Path, args: &[String], input: Option<PathBuf>) -> String {
     let stdin = match input {
         Some(path) => Stdio::from(std::fs::File::open(path).unwrap()),

@@ -50,7 +50,7 @@ fn redis_rs() {
     });
 }
 
-/// A worker of a group, as the crate's documentation has it.
+/// A consumer group worker, as in the crate's documentation.
 #[test]
 fn redis_rs_streams() {
     for_each_core_count(|server| {

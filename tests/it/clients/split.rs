@@ -10,7 +10,7 @@ use super::{python, root, timed_command};
 /// BullMQ's prefix. Its slot, 12182, goes to the new group.
 const PREFIX: &str = "{foo}";
 
-/// How long the clients go on after the split.
+/// How long the clients keep writing after the split.
 const RUN_AFTER_SPLIT: Duration = Duration::from_secs(2);
 
 /// Starts the nodes from `first` on as learners of node 0's group.

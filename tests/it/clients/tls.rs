@@ -1,4 +1,4 @@
-//! Each client encrypts, shows its certificate and logs in, as its own documentation says.
+//! Each client library connects with TLS, a client certificate and a password, as its documentation describes.
 
 use redis::{Commands, TlsCertificates};
 

@@ -1,4 +1,4 @@
-//! Lists to which one client each appends in order: none of what was acknowledged may be missing.
+//! A workload in which each client appends numbers to its own list. No acknowledged append may be lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use super::client::{Client, Outcome, Run};
 use crate::kit::{Cluster, NodeEndpoint, Value};
 
-/// What a client wrote.
+/// The record of one client's appends.
 pub struct AppendHistory {
     name: String,
-    /// Numbers that were acknowledged, and those of which nobody knows, ascending.
+    /// The acknowledged numbers, and those with an unknown outcome, ascending.
     acknowledged: Vec<u64>,
     unknown: BTreeSet<u64>,
     pub acknowledged_us: Vec<i64>,
 }
 
-/// One client's part, until it is over. Bytes beside each number make the log long enough that
-/// nodes which were away need a checkpoint.
+/// Runs one client until the run ends. `bytes` of filler per append grow the log, so that a node that was down needs a
+/// checkpoint.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: usize,

@@ -1,4 +1,4 @@
-//! Nodes that run scripts have one CPU architecture.
+//! Nodes that run scripts must share one CPU architecture.
 
 use crate::kit::{Cluster, eventually, ok};
 

@@ -1,4 +1,4 @@
-//! Clients that wait for keys, through any node of a cluster.
+//! Blocking commands through any node of a cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::client::Run;
 use super::queues;
 use crate::kit::{Cluster, Connection, SMALL_LOG, Value, bulk, eventually, field, integer, ok};
 
-/// Waits until so many clients of a node wait.
+/// Waits until `count` clients of a node are blocked.
 fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
     let mut control = cluster.connect(node);
     eventually(&format!("{count} wait on node {node}"), || {
@@ -16,7 +16,7 @@ fn await_blocked(cluster: &Cluster, node: usize, count: u64) {
     });
 }
 
-/// A client of a node that has sent this and waits, the `count`th there.
+/// Sends `request` on a new connection, and waits until `count` clients of the node are blocked.
 fn blocked_client(cluster: &Cluster, node: usize, request: &str, count: u64) -> Connection {
     let mut connection = cluster.connect(node);
     let sent = connection.send(format!("{request}\r\n").as_bytes());
@@ -46,7 +46,7 @@ fn every_node_serves_its_waiters() {
             assert_eq!(seen, ["1", "2", "3"].map(|one| popped("q", one)));
             assert_eq!(pusher.run("LPOP q"), bulk("4"));
         }
-        // Among the clients of one node nobody can tell it from Redis.
+        // Among the clients of one node, a chain of moves behaves exactly as in Redis.
         for node in 0..3 {
             let mut movers: Vec<Connection> = (0..5)
                 .map(|n| {
@@ -64,7 +64,7 @@ fn every_node_serves_its_waiters() {
     }
 }
 
-/// What is lost was on its way to somebody who did not hear of it: on the node that dies, one each.
+/// A job may be lost only with the reply to its pop: at most one for each worker on the killed node.
 #[test]
 fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
     let mut cluster = Cluster::of_three(&[]);
@@ -113,7 +113,7 @@ fn a_leader_crash_loses_only_jobs_with_a_pop_in_flight() {
     assert!(popped > 100, "{popped}");
 }
 
-/// A node that is given another's checkpoint sees what its waiters wait for, though nobody pushed here.
+/// A node that installs a checkpoint rechecks its waiters' keys, although it applied no push.
 #[test]
 fn installing_a_checkpoint_unblocks_waiters() {
     for cores in [1, 3] {
@@ -156,7 +156,7 @@ fn a_redirecting_follower_redirects_blocking_commands() {
     assert!(connection.run("BLMOVE q p LEFT LEFT 0").is_error("MOVED "));
 }
 
-/// What is popped for a waiter has the waiter's level.
+/// A pop for a waiter uses the waiter's durability level.
 #[test]
 fn a_waiter_with_durability_all_waits_for_every_voter() {
     let mut cluster = Cluster::of_three(&[]);

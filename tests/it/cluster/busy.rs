@@ -1,4 +1,4 @@
-//! Nodes with one core that is held up by a command.
+//! Single-core nodes that are stalled by a long command.
 
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ fn a_short_stall_causes_no_election_and_a_long_one_replaces_the_leader() {
     let cluster = Cluster::of_three(&[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let term = cluster.number(leader, "raft_term");
-    // Meanwhile the leader prepares for its own turn.
+    // This also gives the leader time to prepare for its own stall.
     stall(&cluster, follower, "2");
     expect_term(&cluster, term);
     std::thread::scope(|scope| {
         scope.spawn(|| stall(&cluster, leader, "2"));
         std::thread::sleep(Duration::from_secs(1));
-        // What others want meanwhile waits, and is done.
+        // A write during the stall waits, and then succeeds.
         assert_eq!(cluster.connect(follower).run("SET meanwhile 1"), ok());
     });
-    // The next command comes right behind it.
+    // A second stall follows immediately.
     stall(&cluster, leader, "2");
     expect_term(&cluster, term);
     assert_eq!(cluster.leader(), leader);

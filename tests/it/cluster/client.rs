@@ -1,27 +1,26 @@
-//! A client in the midst of faults: what became of each request, as far as it can know.
+//! A client for fault tests, which classifies each request as done, refused or unknown.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::kit::{Connection, NodeEndpoint, Value};
 
-/// Longest that a reply is waited for: above any deadline of a node.
+/// Above any timeout of a node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Pause before it tries again to be served.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What became of a request.
+/// The outcome of a request, as far as the client can know.
 #[derive(Debug)]
 pub enum Outcome {
     Done(Vec<Value>),
-    /// It certainly did not happen.
+    /// The request certainly had no effect.
     Refused,
-    /// It may have happened, may yet happen, or never.
+    /// The request may have taken effect, or may do so later.
     Unknown,
 }
 
-/// What all clients share: when it is over, and what is counted.
+/// State shared by all clients of a test run: the stop flag and outcome counters.
 pub struct Run {
     pub started: Instant,
     pub stopping: AtomicBool,
@@ -45,7 +44,7 @@ impl Run {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Requests of all clients so far, whatever became of them.
+    /// Requests of all clients so far, whatever their outcome.
     pub fn requests(&self) -> u64 {
         let counters = [&self.done, &self.refused, &self.unknown];
         let counts = counters.map(|one| one.load(Ordering::Relaxed));
@@ -66,10 +65,10 @@ pub struct Client<'run> {
     pub acknowledged_us: Vec<i64>,
 }
 
-/// What an error says about what became of a write.
+/// Classifies the error reply to a write.
 ///
 /// # Panics
-/// When it is one that a fault does not explain.
+/// If no fault explains the error.
 fn outcome_of(text: &str) -> Outcome {
     let code = text.split(' ').next().unwrap_or_default();
     match code {
@@ -91,7 +90,7 @@ impl<'run> Client<'run> {
         }
     }
 
-    /// Makes sure that there is a connection; false when it is over instead.
+    /// Connects if needed. Returns false once the run is over.
     pub fn connect(&mut self) -> bool {
         while self.connection.is_none() {
             if self.run.is_over() {
@@ -105,13 +104,12 @@ impl<'run> Client<'run> {
         !self.run.is_over()
     }
 
-    /// Lets go of the connection, and of what belongs to it.
+    /// Drops the connection, and with it the session state.
     pub fn disconnect(&mut self) {
         self.connection = None;
     }
 
-    /// Sends requests in one piece, and waits for all replies. The last decides what became of
-    /// them: of a transaction it is that of EXEC.
+    /// Pipelines requests and waits for all replies. The last reply, EXEC's in a transaction, decides the outcome.
     pub fn execute(&mut self, lines: &[String]) -> Outcome {
         let outcome = self.exchange(lines);
         let counter = match outcome {
@@ -126,7 +124,7 @@ impl<'run> Client<'run> {
         outcome
     }
 
-    /// Takes note that a write was acknowledged just now.
+    /// Records that a write was acknowledged just now.
     pub fn record_ack(&mut self) {
         self.acknowledged_us.push(self.run.now_us());
     }

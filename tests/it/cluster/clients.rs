@@ -1,11 +1,11 @@
-//! Clients that people have find the leader, and follow it.
+//! Real client libraries find the leader, and follow it across failovers.
 
 use std::path::Path;
 
 use crate::clients::{python, timed_command};
 use crate::kit::{Cluster, Script, Value, eventually, ok};
 
-/// Starts a script that shows that its client works whenever it is asked.
+/// Starts a script that checks its client once for each input line.
 fn start(cluster: &Cluster, interpreter: &Path, name: &str) -> Script {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut command = timed_command(interpreter);
@@ -13,7 +13,7 @@ fn start(cluster: &Cluster, interpreter: &Path, name: &str) -> Script {
     for node in 0..cluster.count() {
         command.arg(port(cluster, node));
     }
-    // Where `scripts/install` puts the packages of the scripts beside it.
+    // `scripts/install` puts the JavaScript clients there.
     command.env("NODE_PATH", root.join("tests/it/clients/node_modules"));
     cluster.set_namespace(0, &mut command);
     Script::start(command)
@@ -26,8 +26,8 @@ fn expect_it_works(script: &mut Script) -> String {
     line
 }
 
-/// It works, and soon sends to whoever leads: a client hears of a new leader in the background,
-/// and may ask a node that has not heard of it either.
+/// Asserts that the client works and soon sends to the leader. A client refreshes its topology in the background, and
+/// may ask a node that does not know the new leader yet.
 fn expect_it_finds_the_leader(script: &mut Script, cluster: &Cluster) {
     eventually("the client sends to the leader", || {
         expect_it_works(script) == format!("works {}", port(cluster, cluster.leader()))
@@ -74,7 +74,7 @@ fn ioredis_follows_the_leader() {
     check_follows_leader(Path::new("node"), "follow.js");
 }
 
-/// Clients that ask for the leader as they ask Redis' Sentinel. Where it dies, they go on with another.
+/// Checks a client that discovers the leader by the Sentinel protocol, across a failover.
 fn check_sentinel_client(interpreter: &Path, name: &str) {
     let mut cluster = Cluster::of_three(&[]);
     let mut script = start(&cluster, interpreter, name);
@@ -102,8 +102,7 @@ fn node_redis_finds_the_leader_by_sentinel() {
     check_sentinel_client(Path::new("node"), "sentinel_node_redis.js");
 }
 
-/// The ports of the replicas that a node names as they are asked of a Sentinel, and as they are asked of Redis
-/// Cluster.
+/// The replica ports that a node lists in `SENTINEL REPLICAS` and in `CLUSTER SLOTS`.
 fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     let replies = ["SENTINEL REPLICAS mymaster", "CLUSTER SLOTS"].map(|line| {
         let reply = cluster.try_run(node, line);
@@ -124,10 +123,10 @@ fn replicas(cluster: &Cluster, node: usize) -> [Vec<String>; 2] {
     ]
 }
 
-/// Some clients wait for ever for a node that they are told of.
+/// Some clients wait for ever for a listed node.
 #[test]
 fn a_dead_node_is_not_advertised_to_clients() {
-    // No election and no silence that counts, for longer than anything here is waited for.
+    // Keeps elections and heartbeat timeouts out of this test.
     let mut cluster = Cluster::of_three(&["--cluster-election-ms", "300000"]);
     cluster.wait_for_all(3);
     let leader = cluster.leader();

@@ -1,4 +1,4 @@
-//! A follower whose wall clock is wrong judges expiry by the leader's, and reports the skew.
+//! A follower whose wall clock is wrong decides expiry by the leader's, and reports the skew.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

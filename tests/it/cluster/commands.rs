@@ -1,4 +1,4 @@
-//! Any node takes any command.
+//! Any node accepts any command.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ fn pipelined_replies_are_in_order_on_every_node() {
         let mut cluster = Cluster::on_loopback(3, cores, &[]);
         cluster.bootstrap(3);
         for node in 0..3 {
-            // Writes, reads, and what a node answers by itself.
+            // Writes, reads, and node-local commands.
             let mut lines = Vec::new();
             let mut expected = Vec::new();
             for step in 0..400 {
@@ -57,14 +57,14 @@ fn transactions_run_through_any_node() {
         );
         let done = Value::Array(vec![ok(), integer(2), bulk("2")]);
         assert_eq!(one.run("EXEC"), done);
-        // What another node's client changes in between is seen.
+        // A write through another node aborts the transaction.
         assert_eq!(one.run(&format!("WATCH {key}")), ok());
         assert_eq!(one.run(&format!("GET {key}")), bulk("2"));
         assert_eq!(two.run(&format!("SET {key} 9")), ok());
         one.run("MULTI");
         one.run(&format!("INCR {key}"));
         assert_eq!(one.run("EXEC"), Value::Nil);
-        // And what it does not is not.
+        // A read through another node does not.
         assert_eq!(one.run(&format!("WATCH {key}")), ok());
         assert_eq!(two.run(&format!("GET {key}")), bulk("9"));
         one.run("MULTI");
@@ -74,7 +74,6 @@ fn transactions_run_through_any_node() {
     }
 }
 
-/// WATCH holds across a change of the leader, and so does a pipeline.
 #[test]
 fn watch_survives_a_leadership_transfer() {
     let cluster = Cluster::of_three(&[]);
@@ -113,7 +112,7 @@ fn every_node_serves_every_durability_and_consistency_level() {
             assert_eq!(connection.run(&set), ok(), "{set}");
             for level in ["linearizable", "stale", "bounded 10000"] {
                 let get = format!("WITH CONSISTENCY {level} GET {key}");
-                // On its own node a written value is there at any level.
+                // The node that accepted a write returns it at every consistency level.
                 assert_eq!(connection.run(&get), bulk(node.to_string()), "{get}");
             }
             for other in 0..3 {
@@ -144,7 +143,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut connection = cluster.connect(follower);
     let moved = error(&format!("MOVED 12182 {}", cluster.address(leader)));
-    // What comes while it does not hear its leader waits, and goes to it when it does.
+    // Retry: a request that arrives while the follower has no leader is held, and then forwarded.
     for line in ["SET foo 1", "GET foo", "WITH DURABILITY low SET foo 1"] {
         cluster.await_some("it redirects", |cluster| {
             (cluster.try_run(follower, line) == Some(moved.clone())).then_some(())
@@ -152,7 +151,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
     }
     assert_eq!(connection.run("PING"), Value::Simple("PONG".into()));
     assert_eq!(cluster.connect(leader).run("SET foo 1"), ok());
-    // Whoever asks for stale reads has them here.
+    // Stale reads are served locally.
     cluster.await_some("it is there", |cluster| {
         let read = cluster.try_run(follower, "WITH CONSISTENCY stale GET foo");
         (read == Some(bulk("1"))).then_some(())
@@ -162,7 +161,7 @@ fn a_follower_in_redirect_mode_replies_moved() {
     assert_eq!(connection.run("GET foo"), bulk("2"));
 }
 
-/// Fields that expire, groups, places and sketches are the same everywhere, and after a checkpoint too.
+/// Covers expiring hash fields, consumer groups, geo indexes and HyperLogLogs.
 #[test]
 fn newer_data_types_replicate_identically() {
     let cluster = Cluster::of_three(&[]);
@@ -200,7 +199,7 @@ fn cluster_links_and_replicas_list_the_members() {
             .iter()
             .map(|link| link.elements()[3].text())
             .collect();
-        // Followers need not know each other.
+        // Followers need not be connected to each other.
         assert!(!others.is_empty() && !others.contains(&run(node, "CLUSTER MYID").text()));
         let replicas = run(node, &format!("CLUSTER REPLICAS {id}"));
         assert_eq!(replicas.elements().len(), 2);

@@ -1,4 +1,4 @@
-//! Clusters of nodes that find each other.
+//! Clusters that bootstrap through peer discovery.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::kit::{Cluster, eventually, ok};
 
-/// A server beside the nodes, for as long as the test needs it.
+/// A helper server in the nodes' namespace; killed when dropped.
 struct Sidecar(Child);
 
 impl Sidecar {
@@ -47,7 +47,7 @@ fn start(cluster: &mut Cluster, nodes: std::ops::Range<usize>, source: &str, exp
     }
 }
 
-/// All are in one cluster, and agree.
+/// Asserts that the first `count` nodes are voters of one cluster.
 fn expect_one_cluster(cluster: &Cluster, count: usize) {
     cluster.wait_for_all(count);
     let id = |node: usize| cluster.field(node, "raft_cluster_id");
@@ -62,7 +62,7 @@ fn expect_one_cluster(cluster: &Cluster, count: usize) {
     assert_eq!(cluster.try_run(count - 1, "SET a 1"), Some(ok()));
 }
 
-/// A program that writes where the nodes are now.
+/// Writes a script that prints the nodes' current addresses, and returns its `exec:` source.
 fn write_program(cluster: &Cluster, path: &Path) -> String {
     let lines = cluster.peers(cluster.count()).replace(',', "\n");
     std::fs::write(path, format!("#!/bin/sh\ncat <<END\n{lines}\nEND\n")).unwrap();
@@ -70,7 +70,7 @@ fn write_program(cluster: &Cluster, path: &Path) -> String {
     format!("exec:{}", path.display())
 }
 
-/// More nodes than are expected come at the same moment, and one is killed in the midst of it.
+/// More nodes than `--expect` start at once, and one is killed during the bootstrap.
 #[test]
 fn concurrent_starts_bootstrap_exactly_one_cluster() {
     let mut cluster = Cluster::on_loopback(5, 1, &[]);
@@ -83,7 +83,7 @@ fn concurrent_starts_bootstrap_exactly_one_cluster() {
     expect_one_cluster(&cluster, 5);
 }
 
-/// All nodes come back elsewhere, two of them where another one was.
+/// All nodes restart at new addresses; two of them swap theirs.
 #[test]
 fn a_cluster_survives_a_change_of_all_addresses() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
@@ -136,7 +136,7 @@ fn nodes_find_each_other_by_dns() {
         cluster.output(2).contains(" found 127.0.0.1")
     });
     assert_eq!(cluster.field(0, "raft_voters"), "");
-    // Names that come later are followed.
+    // DNS records that are added later are picked up.
     drop(server);
     let _server = Sidecar::start(&cluster, "dnsmasq", &all);
     expect_one_cluster(&cluster, 3);
@@ -147,7 +147,7 @@ fn nodes_find_each_other_by_nats() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let port = crate::kit::free_port();
     let args = ["-a", "127.0.0.1", "-p", &port.to_string()].map(String::from);
-    // They are there before the server is.
+    // The nodes start before the NATS server.
     start(
         &mut cluster,
         0..3,

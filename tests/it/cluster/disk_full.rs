@@ -1,14 +1,14 @@
-//! A node of a cluster whose disk is full: the leader serves for it.
+//! A member whose disk is full proxies commands to the leader.
 
 use std::time::{Duration, Instant};
 
 use crate::failure::{Mounted, is_root};
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
-/// What a client waits for at the very most, on a busy machine.
+/// Upper bound for a reply, on a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Asks a node whose disk is full: it answers as it should, or says why it cannot.
+/// Asserts that the reply is `expected` or a disk-full error. Returns whether it was `expected`.
 fn expect_reply_or_misconf(cluster: &Cluster, node: usize, line: &str, expected: &str) -> bool {
     let sent_at = Instant::now();
     let reply = cluster.try_run(node, line).expect("a reply");
@@ -16,7 +16,7 @@ fn expect_reply_or_misconf(cluster: &Cluster, node: usize, line: &str, expected:
     match reply {
         Value::Error(text) => {
             let is_misconf = text.starts_with("MISCONF ") && text.contains("full");
-            // What was on its way to the leader may be in its log.
+            // A write that was in flight to the leader may be in its log.
             let uncertain = line.starts_with("SET") && text.starts_with("UNCERTAIN");
             assert!(is_misconf || uncertain, "{line}: {text}");
             false
@@ -28,7 +28,7 @@ fn expect_reply_or_misconf(cluster: &Cluster, node: usize, line: &str, expected:
     }
 }
 
-/// What clients of a node without room may do, and what not.
+/// Checks which kinds of commands work through a node with a full disk.
 fn check_proxied_commands(cluster: &Cluster, node: usize) {
     let mut connection = cluster.connect(node);
     for (line, expected) in [
@@ -51,10 +51,10 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     ] {
         assert_eq!(connection.run(line), expected, "{line}");
     }
-    // Who waits for a key is known where he is connected.
+    // Blocking commands cannot be proxied: a waiter is registered on its own node.
     let refused = connection.run("BLPOP list 1");
     assert!(refused.is_error("MISCONF "), "{refused:?}");
-    // Another connection's write, in between.
+    // A write through another node aborts the WATCH.
     connection.run("WATCH list");
     assert_eq!(
         cluster.try_run((node + 1) % 3, "RPUSH list c"),
@@ -65,7 +65,7 @@ fn check_proxied_commands(cluster: &Cluster, node: usize) {
     assert_eq!(connection.run("EXEC"), Value::Nil);
 }
 
-/// Fills the disk of the leader: another one leads, and it goes on by itself once there is room.
+/// Fills the leader's disk. Another node takes over, and the full one resumes once space is freed.
 #[test]
 fn a_member_with_a_full_disk_proxies_and_recovers() {
     if !is_root("a_member_with_a_full_disk_proxies_and_recovers") {
@@ -88,14 +88,14 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     cluster.await_some("node 0 leads", |_| made_leader());
     assert_eq!(cluster.try_run(0, "SET before 1"), Some(ok()));
 
-    // Nothing is left for anybody but what the log has taken ahead.
+    // Only the log's preallocated space remains.
     let junk = disk.mount_point().join("junk");
     drop(std::fs::write(&junk, vec![1; 48 << 20]));
     let value = "x".repeat(100_000);
     let started = Instant::now();
     let mut number = 0;
     while !cluster.output(0).contains("No space left") {
-        // Through another node: each write is acknowledged, whoever leads.
+        // Through another node: each write is acknowledged, whichever node leads.
         let line = format!("SET load:{} {value}", number % 10);
         assert_eq!(
             cluster.try_run(1, &line),
@@ -121,7 +121,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         });
     };
     expect_served();
-    // So much more that it cannot keep it all without a disk.
+    // More entries than the node can hold in memory.
     for number in 0..100 {
         let line = format!("SET load:{} {value}", number % 10);
         assert_eq!(

@@ -42,7 +42,7 @@ fn await_idle_log(cluster: &Cluster, leader: usize) {
 }
 
 /// Both followers hold an entry that their logs cannot write, and then hold an election. Their
-/// answers still reach the old leader.
+/// responses still reach the old leader.
 fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     let args = [&SMALL_LOG[2..], &["--log-backend", backend]].concat();
     let mut cluster = Cluster::on_loopback(3, 1, &args);
@@ -61,7 +61,7 @@ fn pending_appends_are_not_acknowledged(backend: &str, degrade: fn(&Volume)) {
     await_idle_log(&cluster, 0);
     degrade(&volume);
     let mut client = cluster.endpoint(0).open(TEST_TIMEOUT).unwrap();
-    // Larger than a segment, so that no preallocated space takes it.
+    // Larger than a segment, so that no preallocated space can hold it.
     let value = "x".repeat(1_100_000);
     client.send(&command(&["SET", "key", &value])).unwrap();
     cluster.await_some("the followers' appends to wait", |cluster| {

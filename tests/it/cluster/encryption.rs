@@ -1,17 +1,17 @@
-//! What nodes say to each other, and who can hear it.
+//! Encryption of the traffic between nodes, and rotation of the cluster secret.
 
 use crate::kit::{Cluster, Value, bulk, ok};
 
 const MARKER: &str = "nobody-else-is-to-read-this";
 
-/// Nodes on machines of their own, begun.
+/// A running cluster of three nodes in separate namespaces.
 fn start_cluster(args: &[&str]) -> Option<Cluster> {
     let mut cluster = Cluster::with_network(3, 1, args)?;
     cluster.bootstrap(3);
     Some(cluster)
 }
 
-/// How many packets between nodes show a value that is written and read through a follower.
+/// The number of packets between nodes that contain, in plaintext, a value written through a follower.
 fn plaintext_packets(cluster: &Cluster) -> usize {
     cluster.network().sniff_for(MARKER);
     let follower = cluster.follower();
@@ -38,7 +38,6 @@ fn cluster_secret_encrypts_peer_traffic() {
     assert_eq!(plaintext_packets(&cluster), 0);
 }
 
-/// Gives a running node its secrets.
 fn set_secrets(cluster: &Cluster, node: usize, secret: &str, old: &str) {
     let set = [
         "CONFIG",
@@ -60,7 +59,7 @@ fn the_secret_is_rotated_node_by_node() {
     let old = "of the test";
     for node in 0..3 {
         set_secrets(&cluster, node, "another", old);
-        // Every connection to and from it is made anew: those who know one secret and those who know two.
+        // The restart reopens all its connections, to peers with one secret and with two.
         cluster.kill(node);
         cluster.start(
             node,
@@ -68,7 +67,7 @@ fn the_secret_is_rotated_node_by_node() {
         );
         cluster.wait_for_all(3);
     }
-    // A node that knows the old one alone is still taken, until that is over.
+    // A node with only the old secret is accepted until the old secret is retired.
     let join = ["--join", &cluster.address(0)];
     cluster.start(3, &join);
     cluster.wait_for_all(4);

@@ -1,4 +1,4 @@
-//! Writes go on when the leader dies. `perf/failover` measures how soon.
+//! Writes continue when the leader dies. `perf/failover` measures how soon.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::heartbeats::StopOnDrop;
 use crate::kit::{Cluster, NodeEndpoint, eventually, ok};
 
-/// Writers beside each node.
+/// Writers per node.
 const WRITERS: usize = 4;
 
-/// Writes without a pause until it is over.
+/// Writes continuously until `stopping` is set.
 fn write(
     endpoint: NodeEndpoint,
     node: usize,
@@ -34,7 +34,7 @@ fn write(
             Some(Ok(reply)) if reply == ok() => {
                 acknowledged.fetch_add(1, Ordering::SeqCst);
             }
-            // Refused, or nobody knows: again.
+            // Refused or uncertain: retry.
             Some(Ok(_)) => {}
             _ => connection = None,
         }

@@ -1,4 +1,4 @@
-//! Histories under everything that goes wrong.
+//! Records client histories under injected faults, and checks them.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,17 +15,17 @@ use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
 use crate::order::key::KeyModel;
 use crate::order::transaction::{Recorder, expect_valid};
 
-/// Names the seed of a run that is to be repeated, as far as it can be.
+/// Sets the seed, to repeat a run as far as timing allows.
 const SEED_VARIABLE: &str = "QUORATE_FAULTS_SEED";
 
-/// The longest that a cluster with a quorum may be without a leader, in ms: far above what it
-/// takes, as a crowded machine makes everything take.
+/// Longest that a cluster with a quorum may be without a leader. Far above the usual time, to allow for a loaded
+/// machine.
 const LEADERLESS_MS_MAX: i64 = 20_000;
 
-/// Room of the small disk.
+/// Size of the small disk.
 const DISK_KIB: usize = 64 * 1024;
 
-/// Everything that the clients saw.
+/// The histories that the clients recorded.
 struct Histories {
     registers: Vec<porcupine_rs::Operation<KeyModel>>,
     appends: Recorder,
@@ -35,7 +35,7 @@ struct Histories {
     acknowledged_us: Vec<i64>,
 }
 
-/// Runs clients on every node while `plan` does its worst.
+/// Runs clients on every node while `plan` injects faults.
 fn record<'run>(
     nemesis: &mut Nemesis<'run>,
     run: &'run Run,
@@ -84,7 +84,7 @@ fn record<'run>(
             let (endpoint, number) = client(7);
             workers.push(scope.spawn(move || queues::pop(endpoint, number, run)));
         }
-        // Also when the plan fails: nobody is to wait for it forever.
+        // Stop the clients even if the plan panics.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| plan(nemesis)));
         run.stopping.store(true, Ordering::SeqCst);
         let keys: Vec<_> = keys.into_iter().map(|one| one.join()).collect();
@@ -116,8 +116,7 @@ fn record<'run>(
     histories
 }
 
-/// The longest time in which nothing was acknowledged although there was a quorum, in ms, and what
-/// was done meanwhile.
+/// The longest time without an acknowledged write although there was a quorum, and the faults active during it.
 fn leaderless_ms_max(
     acknowledged_us: &mut [i64],
     injected: &[(Fault, i64, i64)],
@@ -135,7 +134,7 @@ fn leaderless_ms_max(
     unexplained.max_by_key(|gap| gap.0).unwrap_or_default()
 }
 
-/// Checks everything that was seen, and tells it.
+/// Checks the histories, and prints a summary.
 fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) {
     let (run, cluster) = (nemesis.run, &nemesis.cluster);
     cluster.expect_equal_digests();
@@ -187,7 +186,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
     eprintln!("{name}: 0 stale reads; checked in {keys:.1?}, {lists:.1?}, {texts:.1?}");
 }
 
-/// Starts three nodes, has `plan` done to them, and checks what was seen.
+/// Starts three nodes, runs `plan` against them, and checks the histories.
 fn run_with_faults(
     name: &str,
     cluster: Cluster,
@@ -215,8 +214,7 @@ fn run_with_faults(
     check_histories(name, &nemesis, histories);
 }
 
-/// One kind of fault again and again: `QUORATE_FAULT=MuteLeader`, as it is written in `nemesis`,
-/// each time for `QUORATE_FAULT_MS`.
+/// Repeats the `Fault` that `QUORATE_FAULT` names (default `MuteLeader`), each time for `QUORATE_FAULT_MS`.
 #[test]
 #[ignore = "for one who looks at one kind of fault"]
 fn one_kind() {
@@ -264,7 +262,7 @@ fn histories_are_valid_under_network_faults() {
     });
 }
 
-/// Raft on a core of its own beside eight shards, three times on this machine.
+/// Each of the three nodes has a dedicated Raft core and eight shards.
 #[test]
 fn histories_are_valid_with_eight_shards() {
     run_with_faults(
@@ -301,7 +299,7 @@ fn histories_are_valid_when_a_disk_fills() {
         Some(&disk),
         |nemesis| {
             nemesis.run_fault(Fault::FullDisk, Duration::from_secs(5));
-            // And on the leader.
+            // Repeat with that node as the leader.
             let id = nemesis.cluster.field(2, "raft_node_id");
             let reply = nemesis
                 .cluster
@@ -313,7 +311,7 @@ fn histories_are_valid_when_a_disk_fills() {
     );
 }
 
-/// Whatever comes, for ten minutes; `scripts/test --long`.
+/// Random faults for ten minutes; `scripts/test --long`.
 #[test]
 #[ignore = "takes ten minutes"]
 fn long() {

@@ -1,4 +1,4 @@
-//! Strangers who knock at the port of the nodes, again and again.
+//! A flood of unauthenticated connections to the peer port.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, PEER_OFFSET, ok};
 
-/// Connections to each node, at any time.
+/// Concurrent connections to each node.
 const CONNECTIONS: usize = 250;
 
-/// Far above what a failover takes, and far below what it took when strangers came first.
+/// Far above a normal failover, and far below one that the flood delays.
 const FAILOVER_MAX: Duration = Duration::from_secs(8);
 
-/// Keeps so many connections open, and says nothing. What is dropped is made anew.
+/// Keeps `CONNECTIONS` silent connections open, and reopens those that the node drops.
 fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
     let mut connections: Vec<Option<TcpStream>> = Vec::new();
     connections.resize_with(CONNECTIONS, || None);
@@ -36,7 +36,7 @@ fn flood(port: &NodeEndpoint, attempts: &AtomicU64, stopping: &AtomicBool) {
     }
 }
 
-/// A leader that dies is replaced as ever, and comes back in.
+/// During the flood, a dead leader is replaced as usual, and rejoins.
 #[test]
 fn a_connection_flood_does_not_delay_failover() {
     let Some(mut cluster) = Cluster::with_network(4, 1, &[]) else {

@@ -15,7 +15,7 @@ fn subscriber(mut connection: Connection, line: &str) -> Connection {
     connection
 }
 
-/// Publishes numbered messages in one pipeline. Answers how many heard each.
+/// Publishes numbered messages in one pipeline. Returns the receiver count of each.
 fn burst(mut publisher: Connection, count: usize) -> Vec<i64> {
     let mut writer = publisher.stream().try_clone().unwrap();
     std::thread::scope(|scope| {
@@ -32,7 +32,7 @@ fn burst(mut publisher: Connection, count: usize) -> Vec<i64> {
     })
 }
 
-/// Reads numbered messages until `count` have come, or the connection is closed. Answers how many came.
+/// Reads numbered messages until `count` have arrived or the connection closes. Returns how many arrived.
 fn read_in_order(subscriber: &mut Connection, count: usize) -> usize {
     for number in 0..count {
         match subscriber.reply() {
@@ -119,7 +119,7 @@ fn messages_lost_in_a_partition_disconnect_their_subscribers() {
     );
 }
 
-/// A snapshot takes the place of entries whose scripts have published.
+/// The snapshot replaces entries whose scripts published messages.
 #[test]
 fn a_snapshot_disconnects_the_subscribers_of_its_node() {
     let Some(mut cluster) = Cluster::with_network(3, 1, &SMALL_LOG) else {
@@ -146,7 +146,7 @@ fn a_snapshot_disconnects_the_subscribers_of_its_node() {
     assert_eq!(counter(&cluster, lagging, "pubsub_gap_disconnections"), 1);
 }
 
-/// Neither a script nor a notification can wait for room.
+/// Neither a script nor a notification can wait for buffer space.
 #[test]
 fn a_command_that_overflows_the_message_buffer_disconnects_subscribers() {
     const COUNT: usize = 1000;

@@ -1,19 +1,19 @@
-//! Under all the load that there is, nobody stands for election without a reason.
+//! Full load causes no spurious elections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, encode, ok};
 
-/// Connections beside each node, and requests that each has on its way.
+/// Connections per node, and requests in flight on each.
 const CONNECTIONS: usize = 8;
 const PIPELINE: usize = 16;
 
-/// Bytes of data that a checkpoint has at the least.
+/// Minimum size of a checkpoint.
 const DATA_BYTES: usize = 32 << 20;
 const VALUE_BYTES: usize = 16 * 1024;
 
-/// Loads a node as much as it can bear, until it is over.
+/// Sends pipelines as fast as the node replies, until `stopping` is set.
 fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &AtomicBool) {
     let Ok(mut connection) = endpoint.open(Duration::from_secs(30)) else {
         return;
@@ -42,7 +42,7 @@ fn load(endpoint: NodeEndpoint, number: usize, done: &AtomicU64, stopping: &Atom
     }
 }
 
-/// Ends the load, also when something fails: nobody is to wait for it forever.
+/// Sets a stop flag when dropped, so that load threads exit even if the test panics.
 pub(super) struct StopOnDrop<'ending>(pub &'ending AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -69,8 +69,8 @@ fn fill(cluster: &Cluster, node: usize) {
     }
 }
 
-/// Full load through all nodes, one checkpoint after another, and a node that is wiped and given
-/// a checkpoint again and again: for so long the term stays.
+/// Asserts that the term is unchanged after `duration` of full load, back-to-back checkpoints, and a follower that is
+/// repeatedly wiped and sent a checkpoint.
 fn expect_stable_term(duration: Duration) {
     let mut cluster = Cluster::of_three(&["--checkpoint-log-size", "16mb"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());

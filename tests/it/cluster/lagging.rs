@@ -1,4 +1,4 @@
-//! A node that comes back to a cluster in which much was written meanwhile says how far it is.
+//! A node that restarts far behind its cluster reports that it is catching up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +13,10 @@ const PADDING_BYTES: usize = 45_000;
 /// Takes some milliseconds to apply. Lua is optimized in every build, so the time to catch up is the same in all.
 const SLOW_SET: &str = "for _ = 1, 1000000 do end return redis.call('SET', KEYS[1], ARGV[1])";
 
-/// What a client waits for at the very most, on a busy machine.
+/// Upper bound for a reply, on a busy machine.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node may need for what it has missed before it says that it is behind.
+/// How long a node may catch up before it reports that it is loading.
 const LOADING_AFTER: Duration = Duration::from_millis(500);
 
 const READY: &str = "ready to accept connections";
@@ -40,7 +40,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
     cluster.stop(lagging);
     write_backlog(&cluster, cluster.leader());
     cluster.start(lagging, &[]);
-    // Asked apart: what is read below may have to wait until all is here.
+    // Poll INFO on another thread, because the GET below may block until the node has caught up.
     let (endpoint, is_ready) = (cluster.endpoint(lagging), Arc::new(AtomicBool::new(false)));
     let stop_flag = is_ready.clone();
     let loading = std::thread::spawn(move || {
@@ -58,7 +58,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
     let mut refused = 0;
     let begun = Instant::now();
     loop {
-        // What it had said before it was asked holds.
+        // If the node logged that it is ready before the request, it must serve it.
         let ready = cluster.output(lagging).contains(READY);
         let started = Instant::now();
         let reply = cluster.try_run(lagging, "GET key");
@@ -89,7 +89,7 @@ fn a_lagging_node_reports_loading_until_it_is_ready() {
         "ready after {:?}: {refused} refused, {loading} times loading",
         begun.elapsed()
     );
-    // Where all of it came at once, the node answers once that is applied, and is ready then.
+    // If all entries arrived at once, the node replies only after applying them, and is then ready.
     assert!(loading > 0 || longest > LOADING_AFTER, "{output}");
     assert!(
         output.contains("catching up: applied log entry "),

@@ -1,14 +1,14 @@
-//! Values that are far larger than what nodes otherwise tell each other at once.
+//! Values that are far larger than ordinary messages between nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, Value, bulk, encode, ok};
 
-/// How long one of half a gigabyte may take on a busy machine.
+/// Enough for a 512 MiB value on a busy machine.
 const LARGE_VALUE_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// Writes and reads small things until it is over. Answers how many, and the longest that one took.
+/// Writes and reads a small value until `stopping` is set. Returns the number of rounds and the longest latency.
 fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> (u64, Duration) {
     let mut connection = endpoint
         .open(LARGE_VALUE_TIMEOUT)
@@ -27,8 +27,8 @@ fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> 
     (count, longest)
 }
 
-/// Sets a value of so many bytes on the leader, and then on another node, while clients of all nodes go on.
-/// Nobody is elected meanwhile, and every node has the value. `election_ms` is less than what all of it takes.
+/// Sets a value of `bytes` through the leader and then through a follower, with small traffic on all nodes. Asserts
+/// that no election happens and every node has the value. `election_ms` is shorter than the whole transfer.
 fn replicate_large_value(bytes: usize, election_ms: &str) {
     let cluster = Cluster::of_three(&["--cluster-election-ms", election_ms]);
     let (leader, follower) = (cluster.leader(), cluster.follower());

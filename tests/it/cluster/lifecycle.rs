@@ -1,4 +1,4 @@
-//! How a cluster begins, grows, shrinks and comes back.
+//! Bootstrap, membership changes and restarts.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ fn bootstrap_waits_for_all_expected_nodes() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     let peers = cluster.peers(3);
     let args = ["--cluster-peers", &peers, "--expect", "3"];
-    // The one that would begin comes last, so nothing begins before.
+    // The bootstrap candidate starts last, so no cluster forms before.
     cluster.start(2, &args);
     cluster.start(1, &args);
     cluster.connect(1);
@@ -88,7 +88,7 @@ fn two_of_three_bootstrap_and_the_third_joins_later() {
 #[test]
 fn a_node_joins_and_becomes_a_voter() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
-    // One node alone is a cluster that others join.
+    // A single node is a cluster that others join.
     cluster.start(0, &[]);
     assert_eq!(cluster.connect(0).run("SET a 1"), ok());
     for node in 1..4 {
@@ -99,7 +99,7 @@ fn a_node_joins_and_becomes_a_voter() {
     }
     expect_voters(&cluster, &[0, 1, 2, 3]);
     assert_eq!(cluster.connect(3).run("GET a"), bulk("1"));
-    // And it counts: without two of four there is no quorum, without one there is.
+    // The new voters count: three of four are a quorum without the first node.
     cluster.kill(0);
     let survivor = cluster.leader();
     assert_eq!(cluster.connect(survivor).run("SET a 2"), ok());
@@ -151,7 +151,7 @@ fn a_node_rejoins_at_another_port() {
     expect_voters(&cluster, &[0, 1, 2]);
 }
 
-/// As it shows up in the debug form of a reply.
+/// An address as it appears in the `Debug` output of a bulk reply.
 fn debug_bytes(address: &str) -> String {
     let bytes: Vec<String> = address.bytes().map(|byte| byte.to_string()).collect();
     bytes.join(", ")
@@ -181,11 +181,11 @@ fn a_wiped_node_joins_as_a_new_one() {
     for other in 0..3 {
         assert!(!ids(&cluster, other, "raft_voters").contains(&before));
     }
-    // It was sent a checkpoint, and both ends know that.
+    // Sender and receiver both count the checkpoint transfer.
     assert_ne!(cluster.field(leader, "raft_snapshots_sent"), "0");
     assert_eq!(cluster.field(leader, "raft_snapshots_taken"), "0");
     assert_ne!(cluster.field(node, "raft_snapshots_taken"), "0");
-    // The cluster is the same.
+    // The cluster id is the same on all nodes.
     let id = cluster.field(leader, "raft_cluster_id");
     assert!(id.len() == 40 && id != "0".repeat(40), "{id}");
     for other in 0..3 {
@@ -197,11 +197,11 @@ fn a_wiped_node_joins_as_a_new_one() {
     }
 }
 
-/// 8 MiB at 64 KiB a second take longer than anything is waited for.
+/// 8 MiB at 64 KiB a second take longer than the test timeout.
 #[test]
 fn checkpoint_send_rate_limits_the_transfer() {
     let rate = ["--checkpoint-send-rate", "64kb"];
-    // Large values on a busy disk are to unseat no leader: another one has the whole log.
+    // Large values on a busy disk must not cause an election: another leader would still have the whole log.
     let slow_election = ["--cluster-election-ms", "2000"];
     let mut cluster = Cluster::on_loopback(3, 1, &[rate, slow_election].concat());
     cluster.bootstrap(3);
@@ -235,11 +235,11 @@ fn checkpoint_send_rate_limits_the_transfer() {
     assert_eq!(cluster.connect(node).run("DBSIZE"), size);
 }
 
-/// A lost disk behind a script that gives all nodes the same flags at every start.
+/// A lost disk, in a deployment that gives all nodes the same flags at every start.
 #[test]
 fn a_wiped_node_with_bootstrap_flags_joins_the_existing_cluster() {
     let mut cluster = Cluster::of_three(&[]);
-    // The one that would begin a cluster if it did not ask first.
+    // Node 0 would bootstrap a new cluster if it did not ask its peers first.
     let peers = cluster.peers(3);
     assert_eq!(cluster.connect(1).run("SET a 1"), ok());
     let before = node_id(&cluster, 0);
@@ -272,7 +272,6 @@ fn membership_commands_work_through_any_node() {
     let mut cluster = Cluster::on_loopback(4, 1, &[]);
     cluster.bootstrap(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    // Waits to be taken in.
     cluster.start(3, &["--join", &cluster.address(leader)]);
     cluster.wait_for_all(4);
     let mut connection = cluster.connect(follower);
@@ -289,11 +288,11 @@ fn membership_commands_work_through_any_node() {
         ok()
     );
     expect_voters(&cluster, &[0, 1, 2, 3]);
-    // From the one that goes, as from any other.
+    // The target of a transfer can request it too.
     assert_eq!(cluster.connect(3).run(&format!("RAFT TRANSFER {id}")), ok());
     cluster.await_some("it leads", |cluster| (cluster.leader() == 3).then_some(()));
     assert_eq!(connection.run("SET a 2"), ok());
-    // It may just have been elected, for others to hear of a little later.
+    // Retry: the follower may not know the new leader yet.
     eventually("the lead goes back", || {
         let transfer = format!("RAFT TRANSFER {}", cluster.address(leader));
         connection.run(&transfer) == ok()
@@ -307,7 +306,7 @@ fn membership_commands_work_through_any_node() {
     assert_eq!(connection.run("GET a"), bulk("2"));
     let refused = connection.run(&format!("RAFT PROMOTE {id}"));
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
-    // What was removed stays out, whatever it remembers.
+    // A removed node stays out, even if it restarts with its data.
     cluster.start(3, &[]);
     std::thread::sleep(Duration::from_secs(2));
     expect_voters(&cluster, &[0, 1, 2]);
@@ -331,7 +330,7 @@ fn the_leader_can_be_removed() {
     });
     assert_eq!(connection.run("SET a 2"), ok());
     assert_eq!(connection.run("GET a"), bulk("2"));
-    // A follower hears of it a little later.
+    // A follower learns of the removal a little later.
     cluster.await_some("three are left", |cluster| {
         (ids(cluster, follower, "raft_voters").len() == 3).then_some(())
     });
@@ -342,7 +341,7 @@ fn raft_addpeer_adds_waiting_nodes() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]);
     cluster.start(0, &[]);
     cluster.connect(0);
-    // Waits for a cluster that does not have it yet: nobody at that address.
+    // Nothing listens at this address, so the nodes keep waiting to join.
     let unreachable = "127.0.0.1:1";
     for node in 1..3 {
         cluster.start(node, &["--join", unreachable]);

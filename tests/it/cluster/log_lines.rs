@@ -1,4 +1,4 @@
-//! What an operator reads in the nodes' logs: a line for each thing that happens, and nothing besides.
+//! The nodes' logs have one line for each cluster event, and no noise.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::failure::{Mounted, is_root};
 use crate::kit::{Cluster, Value, ok};
 
-/// Waits until one line of a node has all of these.
+/// Waits until one line of a node's log contains all `parts`.
 fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
     cluster.await_some(
         &format!("a line of node {node} with {parts:?}"),
@@ -17,7 +17,7 @@ fn await_line(cluster: &Cluster, node: usize, parts: &[&str]) {
     );
 }
 
-/// Lines that are to wake somebody up.
+/// The unexpected WARN and ERROR lines.
 fn alerts(output: &str) -> Vec<&str> {
     let is_alert = |line: &&str| line.contains(" WARN ") || line.contains("ERROR ");
     // Tests may run on a machine that is short of CPU, or without io_uring.
@@ -89,7 +89,7 @@ fn failures_and_membership_changes_are_logged_with_addresses() {
             "quorum lost: no majority of the 3 voters is reachable",
         ],
     );
-    // One that was gone before, two that are gone now, and that writes wait, twice at most.
+    // One node unreachable earlier, two now, and at most two lines about blocked writes.
     let output = cluster.output(next);
     assert!(alerts(&output).len() <= 5, "{output}");
 }
@@ -102,14 +102,14 @@ fn clean_shutdown_logs_only_expected_alerts() {
     let last = 3 - leader - follower;
     let stopped = [follower, leader].map(|node| cluster.stop(node));
     for output in &stopped {
-        // The leader sees the follower go.
+        // The leader logs that the follower is unreachable.
         assert!(alerts(output).len() <= 1, "{output}");
     }
     let output = cluster.stop(last);
     assert!(alerts(&output).len() <= 3, "{output}");
 }
 
-/// The useful line does not drown.
+/// Repeated errors must not bury the useful line.
 #[test]
 fn a_full_disk_is_logged_once() {
     if !is_root("a_full_disk_is_logged_once") {
@@ -126,7 +126,7 @@ fn a_full_disk_is_logged_once() {
     let value = "x".repeat(100_000);
     let mut connection = cluster.connect(if leader == full { 0 } else { leader });
     for number in 0..150 {
-        // Where the full one leads, some are not answered in time.
+        // If the full node leads, some writes time out.
         let _ = connection.call(&["SET", &format!("key:{number}"), &value]);
     }
     await_line(&cluster, full, &["ERROR", "No space left"]);
@@ -141,9 +141,9 @@ fn a_full_disk_is_logged_once() {
     ));
 }
 
-/// A thread that leaves nothing of a CPU to who has the lowest priority. Answers whether it may.
+/// Spins on `cpu`, which starves idle-priority threads there. Returns false if the thread cannot be set up.
 fn hog_cpu(cpu: usize, is_over: &AtomicBool) -> bool {
-    // SAFETY: plain calls on this thread; the set is made by zeros and CPU_SET.
+    // SAFETY: the calls affect only this thread, and both structures are valid when zeroed.
     let is_pinned = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(cpu, &mut set);
@@ -166,7 +166,7 @@ fn set_idle_priority(process: u32) {
             .to_string_lossy()
             .parse()
             .expect("a thread's id");
-        // SAFETY: a plain call; zeros are a value of the structure.
+        // SAFETY: all zeros is a valid `sched_param`, and it outlives the call.
         unsafe {
             let lowest: libc::sched_param = std::mem::zeroed();
             libc::sched_setscheduler(task, libc::SCHED_IDLE, &lowest);
@@ -174,7 +174,7 @@ fn set_idle_priority(process: u32) {
     }
 }
 
-/// Whoever looks for the reason of an election finds it.
+/// These lines let an operator find the cause of an election.
 #[test]
 fn stalls_and_cpu_starvation_are_logged() {
     let mut cluster = Cluster::of_three(&[]);

@@ -1,18 +1,17 @@
-//! What is left of a cluster without a quorum, and who is refused.
+//! What a node without a quorum serves and rejects.
 
 use std::time::{Duration, Instant};
 
 use crate::kit::{Cluster, Connection, Value, bulk, ok};
 
-/// Within which a node without a quorum must say so: its patience with a leader that does not
-/// answer, and some for a crowded machine.
+/// Time within which a node without a quorum must reject a request: its timeout for finding a leader, plus a margin for
+/// a loaded machine.
 const REFUSAL_MAX: Duration = Duration::from_secs(10);
 
-/// How much longer than a PING a read may take that waits for nobody: half of them at the least. A crowded
-/// machine holds up both alike.
+/// Allowed margin of the median stale read over PING, which a loaded machine delays equally.
 const STALE_READ_MARGIN: Duration = Duration::from_millis(20);
 
-/// What a node answers, within [`REFUSAL_MAX`].
+/// Runs a command, and asserts that the reply arrives within [`REFUSAL_MAX`].
 fn run_timed(connection: &mut Connection, line: &str) -> Value {
     let started = Instant::now();
     let reply = connection.run(line);
@@ -25,7 +24,7 @@ fn is_error(reply: &Value, codes: &[&str]) -> bool {
     codes.iter().any(|code| reply.is_error(&format!("{code} ")))
 }
 
-/// What a node answers to each of these, asked at the same time on connections of their own.
+/// Runs the commands concurrently, each on its own connection.
 fn run_concurrently(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value> {
     std::thread::scope(|scope| {
         let run = |line: &str| run_timed(&mut cluster.connect(node), line);
@@ -38,16 +37,16 @@ fn run_concurrently(cluster: &Cluster, node: usize, lines: &[&str]) -> Vec<Value
     })
 }
 
-/// A node that is cut off refuses, and reads what it has for those who do not mind.
+/// Asserts that an isolated node rejects writes and all but stale reads.
 fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
     let mut connection = cluster.connect(node);
-    // It may have been on its way when nobody knew yet.
+    // The first write may be proposed before the node notices the partition.
     let first = run_timed(&mut connection, "SET cut 1");
     assert!(
         is_error(&first, &["UNCERTAIN", "CLUSTERDOWN"]),
         "{name}: {first:?}"
     );
-    // At once, and as often as one likes.
+    // Stale reads are always served without delay.
     let (mut latency, mut pings) = (Vec::new(), Vec::new());
     for _ in 0..100 {
         let started = Instant::now();
@@ -62,7 +61,7 @@ fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
     pings.sort();
     let limit = 3 * pings[50] + STALE_READ_MARGIN;
     assert!(latency[50] < limit, "{name}: {latency:?}, pings {pings:?}");
-    // None waits for as long as a node is patient with a leader.
+    // No stale read waits for the leader timeout.
     assert!(latency[99] < REFUSAL_MAX / 2, "{name}: {latency:?}");
     let lines = [
         "SET cut 2",
@@ -70,7 +69,7 @@ fn expect_refusals(cluster: &Cluster, node: usize, name: &str) {
         "MSET cut 4 also 4",
         "GET known",
         "WITH CONSISTENCY linearizable GET known",
-        // What this promises cannot be had any more either.
+        // The staleness bound cannot be guaranteed either.
         "WITH CONSISTENCY bounded 100 GET known",
         "MGET known other",
     ];
@@ -111,13 +110,13 @@ fn a_minority_rejects_requests_and_the_majority_keeps_serving() {
             (cluster.try_run(rest, "SET shared 2") == Some(ok())).then_some(())
         });
         assert_eq!(outside.run("GET shared"), bulk("2"));
-        // Whoever asks for stale reads has them.
+        // The isolated node still serves stale reads.
         let stale = inside.run("WITH CONSISTENCY stale GET shared");
         assert_eq!(stale, bulk("1"), "{name}");
         cluster.network().heal();
         cluster.wait_for_all(3);
         assert_eq!(inside.run("GET shared"), bulk("2"), "{name}");
-        // What was refused for certain did not happen.
+        // The definitely rejected writes had no effect.
         let cut = inside.run("GET cut");
         assert!(cut == Value::Nil || cut == bulk("1"), "{name}: {cut:?}");
         assert_eq!(
@@ -171,7 +170,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         let before = dropped(&cluster);
         cluster.start(3, &["--join", &member, "--cluster-secret", secret]);
         cluster.connect(3);
-        // It tries again and again; the others see it, and go on.
+        // The node keeps retrying; the members count the attempts and keep serving.
         cluster.await_some("strangers are counted", |cluster| {
             (dropped(cluster) > before + 2).then_some(())
         });

@@ -1,33 +1,32 @@
-//! Several nodes as one: real processes, real faults.
+//! Cluster tests with real processes and real faults.
 //!
-//! - `lifecycle`: how a cluster begins, grows, shrinks and comes back.
+//! - `lifecycle`, `discovery`: how a cluster bootstraps, grows, shrinks and restarts.
 //! - `roles`: a member stays the voter or learner that the operator made it.
-//! - `unauthenticated`: who is not taken in, and what both sides say.
-//! - `commands`: any node takes any command.
-//! - `blocking`: clients that wait for keys, on any node.
-//! - `pubsub`: what is published on one node is heard on all.
-//! - `script_pubsub`, `gaps`: what scripts publish; no subscriber silently misses a message.
-//! - `clients`: clients that people have follow the leader.
-//! - `minority`: what is left of a cluster without a quorum, and who is refused.
-//! - `log_lines`: what an operator reads of all this.
-//! - `recover`: what an operator does when nodes are lost for good.
-//! - `reboots`: who votes after a machine crash.
+//! - `unauthenticated`: which peers are rejected, and what both sides log.
+//! - `commands`: any node accepts any command.
+//! - `blocking`: blocking commands on any node.
+//! - `pubsub`: a message published on one node is delivered on all.
+//! - `script_pubsub`, `gaps`: publishing from scripts; no subscriber silently misses a message.
+//! - `clients`: real client libraries follow the leader.
+//! - `minority`: what a node without a quorum serves and rejects.
+//! - `log_lines`: log messages for cluster events.
+//! - `recover`: forced recovery after nodes are lost for good.
+//! - `reboots`: voting after a machine crash.
 //! - `clocks`: a follower whose clock is wrong.
-//! - `faults`: histories under everything that goes wrong, checked.
-//! - `upgrade`: to the next release, node by node.
-//! - `busy`: a node that has much to do is not lost, nor are the others to it.
-//! - `rolling_restart`: nodes that are stopped on purpose, one after the other.
-//! - `encryption`: what nodes say to each other, and who hears it.
-//! - `flood`: strangers at the port of the nodes.
-//! - `large`: values that others would have to wait for.
+//! - `faults`: histories recorded and checked under injected faults.
+//! - `upgrade`: rolling upgrades.
+//! - `busy`: a busy node causes no needless election.
+//! - `rolling_restart`: nodes that are stopped cleanly, one after the other.
+//! - `encryption`: confidentiality of the traffic between nodes.
+//! - `flood`: unauthenticated connections to the peer port.
+//! - `large`: large values that could delay other traffic.
 //! - `lagging`: a node that has much to catch up with.
-//! - `disk_full`: a node without room on its disk.
+//! - `disk_full`: a node whose disk is full.
 //! - `disks`, `soak`: elections on full and stalled disks, and many such faults at once.
-//! - `witness`: two nodes with data and a small third; and zones.
-//! - `failover`, `heartbeats`: how long a cluster is without a leader, and that it is not without
-//!   a reason.
+//! - `witness`: two data nodes and a witness; and zones.
+//! - `failover`, `heartbeats`: a dead leader is replaced, and a healthy one is not.
 //!
-//! Not done here: lost power (`crash` and the simulation do), more than one machine.
+//! Not done here: power loss (see `crash` and the simulation), and more than one machine.
 
 mod appends;
 mod architecture;

@@ -1,4 +1,4 @@
-//! What goes wrong, one thing at a time: brought about, kept up for a while, mended.
+//! Injects one fault at a time, holds it for a while, and heals it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::client::Run;
 use crate::kit::{Cluster, LinkFaults, SeededRng};
 
-/// Something that goes wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     KillLeader,
@@ -14,29 +13,29 @@ pub enum Fault {
     KillAll,
     PauseLeader,
     PauseFollower,
-    /// Nothing from or to it.
+    /// Partitioned from all other nodes, in both directions.
     IsolateLeader,
     IsolateFollower,
-    /// What the leader sends is lost; it hears the others.
+    /// The leader's outgoing packets are dropped.
     MuteLeader,
-    /// It is heard by all, and hears nobody.
+    /// The leader's incoming packets are dropped.
     DeafLeader,
     MuteFollower,
-    /// The leader and one follower do not hear each other; both hear the third.
+    /// The leader and one follower are partitioned from each other; both reach the third node.
     Bridge,
-    /// The followers do not hear each other.
+    /// The followers are partitioned from each other.
     SplitFollowers,
-    /// Packets are lost and late, everywhere.
+    /// Packet loss and delay on all links.
     PoorNetwork,
     RollingRestart,
-    /// The last node's disk is full, and then it is not.
+    /// The last node's disk is full.
     FullDisk,
-    /// It comes back without its data.
+    /// A follower restarts without its data.
     WipeFollower,
     Transfer,
 }
 
-/// Those that need nothing but processes.
+/// Faults that need no network control.
 pub const PROCESS_FAULTS: [Fault; 8] = [
     Fault::KillLeader,
     Fault::KillFollower,
@@ -48,7 +47,7 @@ pub const PROCESS_FAULTS: [Fault; 8] = [
     Fault::RollingRestart,
 ];
 
-/// Those of the network between nodes that live apart.
+/// Faults that need a cluster made by `Cluster::with_network`.
 pub const NETWORK_FAULTS: [Fault; 8] = [
     Fault::IsolateLeader,
     Fault::MuteLeader,
@@ -61,27 +60,27 @@ pub const NETWORK_FAULTS: [Fault; 8] = [
 ];
 
 impl Fault {
-    /// Whether a quorum stays, so that somebody should lead soon.
+    /// Whether a quorum survives, so that a leader should be elected soon.
     pub fn leaves_a_quorum(self) -> bool {
         self != Fault::KillAll
     }
 }
 
-/// Brings faults about, and keeps count.
+/// Injects faults, and records them.
 pub struct Nemesis<'run> {
     pub cluster: Cluster,
     pub run: &'run Run,
     pub rng: SeededRng,
-    /// A small disk below the last node.
+    /// The mount point of the last node's small disk.
     pub disk: Option<&'run Path>,
-    /// What was done when, in microseconds of the run.
+    /// Each fault with its start and end, in microseconds of the run.
     pub injected: Vec<(Fault, i64, i64)>,
     pub checkpoints_installed: usize,
     pub installed_before: [usize; 3],
 }
 
 impl Nemesis<'_> {
-    /// One fault, from its beginning until all nodes serve again.
+    /// Injects a fault, holds it, heals it, and waits until all nodes serve again.
     pub fn run_fault(&mut self, fault: Fault, hold: Duration) {
         let started = self.run.now_us();
         let leader = self.cluster.leader();
@@ -95,7 +94,7 @@ impl Nemesis<'_> {
             let installed = output
                 .matches("installed a checkpoint from another node")
                 .count();
-            // A node that is started anew begins to count from none.
+            // A restarted node has a new log, so its count starts at zero.
             self.checkpoints_installed += installed.saturating_sub(self.installed_before[node]);
             self.installed_before[node] = installed;
         }
@@ -103,7 +102,7 @@ impl Nemesis<'_> {
         eprintln!("{fault:?} of node {node} (leader {leader}): {took_ms} ms");
     }
 
-    /// Answers which node it met.
+    /// Returns the affected node.
     fn inject(&mut self, fault: Fault, leader: usize) -> usize {
         let follower = self.cluster.follower();
         let other = self.cluster.count() - leader - follower;
@@ -144,7 +143,7 @@ impl Nemesis<'_> {
             Fault::RollingRestart => self.restart_all(),
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
-                // As much as goes on it.
+                // Write as much as fits.
                 let _full = std::fs::write(junk, vec![1; 64 << 20]);
                 return cluster.count() - 1;
             }
@@ -162,7 +161,7 @@ impl Nemesis<'_> {
             Fault::KillLeader | Fault::KillFollower => cluster.start(node, &[]),
             Fault::KillAll => (0..cluster.count()).for_each(|node| cluster.start(node, &[])),
             Fault::WipeFollower => {
-                // However little was written: it is to need a checkpoint.
+                // Purge the log, so that the node needs a checkpoint however little was written.
                 cluster.await_some("a log without its beginning", |cluster| {
                     let leader = cluster.leader();
                     cluster.try_run(leader, "RAFT SNAPSHOT")?;
@@ -175,7 +174,7 @@ impl Nemesis<'_> {
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
                 std::fs::remove_file(junk).expect("room");
-                // What failed to write stays silent until it is started anew.
+                // A node whose write has failed acknowledges nothing until it restarts.
                 cluster.kill(node);
                 cluster.start(node, &[]);
             }

@@ -1,10 +1,10 @@
-//! What is published on one node is heard on all, in order, whoever leads and whoever is gone.
+//! A message published on one node is delivered on all, in order, regardless of leader changes and dead nodes.
 
 use std::time::Duration;
 
 use crate::kit::{Cluster, Connection, Value, eventually, integer};
 
-/// A connection to a node that listens to a channel.
+/// A connection to `node` that is subscribed to `channel`.
 fn subscribe(cluster: &Cluster, node: usize, channel: &str) -> Connection {
     let mut connection = cluster.connect(node);
     connection.run(&format!("SUBSCRIBE {channel}"));
@@ -60,7 +60,7 @@ fn every_node_delivers_each_publishers_messages_in_order() {
     }
 }
 
-/// Also within a transaction, and while the leader is killed and comes back.
+/// Also covers PUBLISH in a transaction, and the old leader's restart.
 #[test]
 fn pubsub_works_across_a_failover() {
     let mut cluster = Cluster::of_three(&[]);
@@ -72,7 +72,7 @@ fn pubsub_works_across_a_failover() {
     );
     let mut publisher = cluster.connect(other);
     cluster.kill(leader);
-    // No leader is needed for it.
+    // PUBLISH needs no leader.
     assert_eq!(publisher.run("PUBLISH news 1"), integer(1));
     assert_eq!(text_of(&news.reply().unwrap()), "1");
     let port = |node: usize| cluster.address(node).replace(':', " ");
@@ -98,7 +98,7 @@ fn pubsub_works_across_a_failover() {
     assert_eq!(first_new.unwrap(), "3");
 }
 
-/// A node that stands still is waited for once, for a bounded time, and gets what waits when it goes on.
+/// Publishers wait for a stalled node only once, for a bounded time. It gets the queued messages when it resumes.
 #[test]
 fn a_stalled_node_does_not_block_publishers() {
     let mut cluster = Cluster::of_three(&[]);
@@ -110,7 +110,7 @@ fn a_stalled_node_does_not_block_publishers() {
     assert_eq!(publisher.run("PUBLISH news 0"), integer(2));
     cluster.pause(follower);
     for number in 1..200 {
-        // Nobody knows of the one that listens there.
+        // The paused node's subscriber is not counted.
         assert_eq!(publisher.run(&format!("PUBLISH news {number}")), integer(1));
     }
     let numsub = publisher.run("PUBSUB NUMSUB news");
@@ -134,7 +134,7 @@ fn every_node_sends_keyspace_notifications_when_it_applies_a_write() {
     cluster.connect(1).run("SET told 1");
     for subscriber in &mut subscribers {
         loop {
-            // The kit writes while a cluster begins, and a node may be behind.
+            // A lagging node may still apply the kit's writes from the bootstrap.
             let key = text_of(&subscriber.reply().unwrap());
             if key != "kit:alive" {
                 assert_eq!(key, "told");

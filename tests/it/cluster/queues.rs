@@ -1,5 +1,5 @@
-//! Jobs that clients push and others pop, who may wait for them: none comes twice, and none is lost but what
-//! was popped for somebody who did not hear of it.
+//! A job queue workload with blocking pops. No job is delivered twice, and a job may be lost only together with the
+//! reply to its pop.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use crate::kit::{Cluster, NodeEndpoint, SeededRng, Value};
 
 const QUEUES: usize = 3;
 
-/// What one client did.
+/// The record of one client's pushes and pops.
 #[derive(Default)]
 pub struct QueueHistory {
-    /// Jobs that it pushed, and those of which nobody knows.
+    /// Jobs whose push was acknowledged, and those with an unknown outcome.
     pushed: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
     popped: Vec<u64>,
-    /// Pops of which it did not hear what came.
+    /// Pops with an unknown outcome.
     pub pops_in_doubt: usize,
 }
 
@@ -24,7 +24,7 @@ fn queue(number: usize) -> String {
     format!("jobs:{number}")
 }
 
-/// Pushes until it is over. No other client has this `number`.
+/// Pushes jobs until the run ends. `number` must be unique among clients.
 pub fn push(endpoint: NodeEndpoint, number: u64, pause: Duration, run: &Run) -> QueueHistory {
     let mut client = Client::of(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
@@ -49,7 +49,7 @@ pub fn push(endpoint: NodeEndpoint, number: u64, pause: Duration, run: &Run) -> 
     history
 }
 
-/// Pops until it is over, and waits where there is nothing.
+/// Runs blocking pops until the run ends.
 pub fn pop(endpoint: NodeEndpoint, number: u64, run: &Run) -> QueueHistory {
     let mut client = Client::of(endpoint, run);
     let (mut history, mut rng) = (QueueHistory::default(), SeededRng::new(number));
@@ -69,7 +69,7 @@ pub fn pop(endpoint: NodeEndpoint, number: u64, run: &Run) -> QueueHistory {
     history
 }
 
-/// The job that a pop brought, if there was one.
+/// The job in a pop's reply, if any.
 fn job(reply: &Value) -> Option<u64> {
     let Value::Array(parts) = reply else {
         return None;
@@ -81,7 +81,7 @@ fn job(reply: &Value) -> Option<u64> {
     Some(job.text().parse().expect("a number that was pushed"))
 }
 
-/// Checks that no job came twice and none from nowhere. Answers how many are lost, and how many came.
+/// Asserts that no job appears twice or without a push. Returns the numbers of lost and of popped jobs.
 pub fn count_lost(all: &[QueueHistory], cluster: &Cluster) -> (usize, usize) {
     let mut seen = BTreeSet::new();
     let mut see = |job| assert!(seen.insert(job), "job {job} came twice");

@@ -22,7 +22,7 @@ fn a_majority_serves_after_a_power_loss_at_high() {
     let mut cluster = Cluster::on_loopback(3, 1, &[]).with_cores(&[1, 3, 1]);
     cluster.bootstrap(3);
     let mut follower = cluster.connect(cluster.follower());
-    // Every kind of entry that no client asks for: expiry, a cached script, a digest.
+    // Cover every kind of internal entry: expiry, a cached script, a digest.
     assert_eq!(follower.run("SET k v"), ok());
     assert_eq!(follower.run("SET brief v PX 1"), ok());
     assert_eq!(follower.run("EVAL_RO return(1) 0"), Value::Int(1));

@@ -1,14 +1,14 @@
-//! Nodes that are lost for good, and what an operator does then.
+//! Operator procedures after nodes are lost for good.
 
 use crate::kit::{Cluster, NodeExit, Value, bulk, ok};
 
-/// What a node says that is asked to begin a new cluster and has to.
+/// Asserts a successful exit, and returns the output.
 fn expect_success(exit: NodeExit) -> String {
     assert!(exit.status.success(), "{}", exit.output);
     exit.output
 }
 
-/// The disks of two of three nodes are gone, as far as anybody knows.
+/// Two of three nodes are believed to have lost their disks.
 #[test]
 fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     let mut cluster = Cluster::of_three(&[]);
@@ -36,7 +36,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     cluster.wipe(other);
     let old = cluster.directory(one).to_path_buf();
     cluster.move_directory(one, &old.with_extension("new"));
-    // Shown twice: nothing was changed.
+    // A dry run changes nothing, so a second one prints the same.
     let dry_run =
         [(); 2].map(|()| expect_success(cluster.run_to_exit(survivor, &["--cluster-recover"])));
     for dry_run in dry_run {
@@ -58,7 +58,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     let joins = format!("--join {}", cluster.address(survivor));
     assert!(recovered.contains(&joins), "{recovered}");
 
-    // Every node by the line that began the cluster.
+    // Start every node with its original bootstrap arguments.
     cluster.start(survivor, &bootstrap_args);
     let mut connection = cluster.connect(survivor);
     assert_eq!(connection.run("GET key:99"), bulk("99"));
@@ -101,7 +101,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     assert!(refused.is_error("ERR "), "{refused:?}");
 }
 
-/// One that kept its data, and one that lost them, each by the line that `docs/recovery.md` gives.
+/// With its data and without, each by the command that `docs/recovery.md` gives.
 #[test]
 fn a_removed_node_can_rejoin() {
     let mut cluster = Cluster::of_three(&[]);
@@ -115,7 +115,7 @@ fn a_removed_node_can_rejoin() {
     };
     for is_notified in [true, false] {
         if !is_notified {
-            // It does not even hear that it has no vote any more.
+            // The node does not learn of its removal.
             cluster.kill(node);
         }
         assert_eq!(connection.run(&format!("RAFT REMOVEPEER {address}")), ok());

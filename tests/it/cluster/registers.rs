@@ -1,7 +1,7 @@
 //! Single keys under faults: linearizable, as `porcupine` checks it.
 //!
-//! Keys are used for a while only: what nobody knows about stays open to the end of its key's
-//! history, and many such make a history hard to check.
+//! Each key is used only for a while: an operation with an unknown outcome stays open until the end of its key's
+//! history, and many of them make the check expensive.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::order::key::{
 
 const KEYS: usize = 4;
 
-/// How many requests of all clients a key is used for: a slow machine has as much in a history as
-/// a fast one.
+/// Requests, over all clients, for which a key is used. Counting requests keeps histories equally long on slow and fast
+/// machines.
 const GENERATION_REQUESTS: u64 = 220;
 
-/// One client's part, until it is over. Answers its operations and when writes were acknowledged.
+/// Runs one client until the run ends. Returns its operations and the times of acknowledged writes.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: u64,
@@ -33,8 +33,7 @@ pub fn run_client(
     while client.connect() {
         std::thread::sleep(Duration::from_micros(seed.below(12_000)));
         let name = KeyId(run.requests() / GENERATION_REQUESTS, seed.below(KEYS));
-        // Told apart by who wrote it and when, and so far from the next that counting up from one
-        // never meets another.
+        // Values are unique per client and write, and so far apart that increments never reach another.
         writes += 1;
         let value = (number as i64) << 44 | writes << 16;
         let (words, request) = random_op(&mut seed, name, value);
@@ -49,7 +48,7 @@ pub fn run_client(
                 }
                 (with_result(&request, &replies[0]), return_time)
             }
-            // A read that was not answered, a write that did not happen.
+            // A read without a reply and a refused request have no effect.
             Outcome::Unknown if is_read => continue,
             Outcome::Refused => continue,
             Outcome::Unknown => (request, i64::MAX),
@@ -65,7 +64,7 @@ pub fn run_client(
     (done, client.acknowledged_us)
 }
 
-/// Checks that every key was linearizable, and that the check would have seen it otherwise.
+/// Checks that every key is linearizable, and that the checker detects a planted stale read.
 pub fn check(history: &[Operation<KeyModel>]) {
     expect_linearizable(history);
     let corrupted = crate::order::key::check(&with_a_stale_read(history));

@@ -11,7 +11,7 @@ fn expect_learner(cluster: &Cluster, node: usize) {
         let serves = cluster.try_run(node, "GET absent") == Some(Value::Nil);
         (serves && peers.contains(&cluster.address(node))).then_some(())
     });
-    // No event shows that a request is never made. A node that wants a vote asks five times in this time.
+    // No event shows that a request is never made, so sleep. A node that wants promotion would ask five times.
     std::thread::sleep(Duration::from_secs(1));
     let id = cluster.field(node, "raft_node_id");
     assert_eq!(cluster.field(0, "raft_learners"), id);
@@ -64,7 +64,7 @@ fn an_interrupted_join_is_completed_after_a_restart() {
     };
     cluster.start(1, &witness);
     await_voters(&cluster, 2);
-    // A second witness gets no vote beside a single data node.
+    // A second witness is not promoted while there is only one data node.
     cluster.start(2, &witness);
     cluster.await_some("a learner with a log", |cluster| {
         let is_learner = cluster.field(2, "raft_role") == "learner";

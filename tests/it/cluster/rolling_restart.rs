@@ -1,4 +1,4 @@
-//! A node that is stopped leaves the lead to another one, and nobody is turned away.
+//! A leader that is stopped transfers its leadership first, and no write is rejected.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -6,13 +6,13 @@ use super::failover::await_writes;
 use super::heartbeats::StopOnDrop;
 use crate::kit::{Cluster, NodeEndpoint, TEST_TIMEOUT, encode, ok};
 
-/// Writers beside each of the other nodes.
+/// Writers on each of the other nodes.
 const WRITERS: usize = 4;
 
-/// Requests that a client of the node itself has sent when that is told to stop.
+/// Requests in flight on the node when it gets SIGTERM.
 const PIPELINE: usize = 500;
 
-/// Writes without a pause until it is over. No write may be refused.
+/// Writes continuously until `stopping` is set. No write may be refused.
 fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopping: &AtomicBool) {
     let mut connection = endpoint.open(TEST_TIMEOUT).expect("a node that serves");
     for step in 0u64.. {
@@ -27,7 +27,7 @@ fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopp
 }
 
 /// Stops a node under load, and starts it again. Returns whether it transferred the leadership, so
-/// that nobody had to wait for an election timeout.
+/// that no client had to wait for an election timeout.
 fn restart(cluster: &mut Cluster, node: usize) -> bool {
     let (acknowledged, stopping) = (&AtomicU64::new(0), &AtomicBool::new(false));
     let output = std::thread::scope(|scope| {
@@ -48,7 +48,7 @@ fn restart(cluster: &mut Cluster, node: usize) -> bool {
         }
         client.send(&requests).expect("it listens");
         let output = cluster.stop(node);
-        // What was sent before is answered, and then it is over.
+        // Requests sent before the stop get their replies, and then the connection closes.
         let replies = client.read_to_end().expect("an end");
         assert_eq!(
             String::from_utf8_lossy(&replies),
@@ -101,7 +101,7 @@ fn thirty_rolling_restarts_reject_no_write() {
     assert!(transfers > 15, "{transfers} transfers");
 }
 
-/// Nobody is left to take over: the last ones stop all the same, and what they had is there again.
+/// The last nodes stop although no successor is left, and the data survives.
 #[test]
 fn a_whole_cluster_stops_and_restarts() {
     let mut cluster = Cluster::of_three(&[]);

@@ -1,4 +1,4 @@
-//! What a script publishes reaches each subscriber once, and the script learns how many there are.
+//! A script's message reaches each subscriber once, and the script gets the subscriber count.
 
 use crate::kit::{
     Cluster, Connection, Server, Value, bulk, command, eventually, format_reply, integer, ok,
@@ -18,7 +18,7 @@ fn next_text(subscriber: &mut Connection) -> String {
     message.elements().last().unwrap().text()
 }
 
-/// Fails if anything but the answer to `PING` comes.
+/// Asserts that no message arrives before the reply to `PING`.
 #[track_caller]
 fn expect_no_more(subscriber: &mut Connection) {
     assert_eq!(format_reply(&subscriber.run("PING")), "[pong ]");
@@ -41,7 +41,7 @@ fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection
     // Other channels than below: a lagging node may apply these after its clients have subscribed.
     assert_eq!(eval(by_key, &["1", "early"]), ":0");
     assert_eq!(eval(computed, &["1", "early"]), ":0");
-    // Some land on other cores.
+    // Several per node, so that some land on other cores.
     let mut plain: Vec<_> = (0..6)
         .map(|at| subscriber(connect(at % 3), "SUBSCRIBE news"))
         .collect();
@@ -56,7 +56,7 @@ fn counts_are_exact_for_keys_and_arguments(connect: impl Fn(usize) -> Connection
         eval(numsub, &["0", "news", "none"]),
         "[[news :6 none :0] [news :1]]"
     );
-    // Other channels have 1 if anybody may listen.
+    // For a computed channel or command name, the count is 1 if any subscriber may exist.
     assert_eq!(eval(computed, &["1", "new"]), ":1");
     assert_eq!(eval(computed, &["1", "other"]), ":1");
     assert_eq!(
@@ -151,7 +151,7 @@ fn a_script_message_arrives_after_its_writes_and_in_publish_order() {
     cluster.expect_equal_digests();
 }
 
-/// The node that took the scripts is killed; its log, and what it has missed, are replayed when it is back.
+/// The node that accepted the scripts is killed. On restart it replays its log and the entries that it missed.
 #[test]
 fn each_committed_message_arrives_once_and_none_from_a_replay() {
     let mut cluster = Cluster::of_three(&["--notify-keyspace-events", "E$"]);
@@ -232,7 +232,7 @@ fn script_messages_work_with_a_witness_and_an_eventual_database() {
         integer(1),
         "it waits for no other node"
     );
-    // No census is taken for it, or left over for the next script.
+    // No subscriber counts are collected for this script, or left over for the next.
     let queued = "EVAL return(redis.call('publish','nobody','')) 0";
     assert_eq!(
         format_reply(

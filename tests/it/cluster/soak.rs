@@ -130,7 +130,7 @@ fn round(cluster: &mut Cluster, volumes: &[Volume], rng: &mut SeededRng) {
     cluster.network().heal();
     wait(rng, 500);
     volumes.iter().for_each(Volume::thaw);
-    // What waits for space dies with its process. The followers then elect without the old leader.
+    // Appends that wait for space are lost in the kill. The followers then elect without the old leader.
     if rng.one_in(3) {
         (0..3).for_each(|node| cluster.kill(node));
         volumes.iter().for_each(Volume::free);

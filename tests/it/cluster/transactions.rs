@@ -11,11 +11,11 @@ use crate::order::transaction::{
     Recorder, command, multi_key_command, random_transaction, with_result, with_results,
 };
 
-/// How many requests of all clients a generation of keys is in use for.
+/// Requests, over all clients, for which a generation of keys is used.
 const GENERATION_REQUESTS: u64 = 150;
 
-/// Makes and records transactions until it is over. Those of one process come one after another,
-/// but one that nobody knows about ends it: the next is another's.
+/// Runs and records transactions until the run ends. A process of the history is sequential, so after an unknown
+/// outcome the client continues under a new process id.
 pub fn run_client(
     endpoint: NodeEndpoint,
     number: u64,
@@ -30,7 +30,7 @@ pub fn run_client(
     let mut values = 0;
     let pause_us = match workload {
         Workload::ListAppend => 30_000,
-        // What adya derives from registers grows with the square of them.
+        // adya's analysis is quadratic in the number of register transactions.
         Workload::RwRegister => 100_000,
     };
     while client.connect() {
@@ -53,10 +53,10 @@ pub fn run_client(
     }
 }
 
-/// It certainly did not happen.
+/// The transaction certainly had no effect.
 struct Refused;
 
-/// What became of a transaction; `None` where nobody knows.
+/// `None` if the outcome is unknown.
 type TransactionOutcome = Option<Result<Vec<MicroOp>, Refused>>;
 
 /// MSET or MGET.
@@ -68,7 +68,7 @@ fn run_multi_key(client: &mut Client<'_>, parts: &[MicroOp]) -> TransactionOutco
     }
 }
 
-/// MULTI and EXEC; now and then with a read before it that is watched.
+/// MULTI and EXEC, sometimes preceded by WATCH and a read.
 fn transact(
     client: &mut Client<'_>,
     parts: &[MicroOp],

@@ -1,8 +1,8 @@
-//! Nobody joins from another machine whom nothing tells from a stranger, and both sides say what to do.
+//! A remote node cannot join without authentication, and both sides log the remedy.
 
 use crate::kit::{Cluster, ok};
 
-/// What changes a setting of a node that has not joined: nobody knows yet who may ask it for that.
+/// Restarts a node with a new setting. Before it joins, it knows no users and so must reject `CONFIG SET`.
 fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
     let [name, value] = args[..2] else {
         panic!("a setting with its value");
@@ -15,7 +15,7 @@ fn restart_with(cluster: &mut Cluster, node: usize, args: &[&str]) {
     cluster.start(node, args);
 }
 
-/// Two nodes that know no secret, on machines of their own.
+/// Two nodes without a cluster secret, in separate namespaces.
 fn without_secret() -> Option<Cluster> {
     let open = ["--cluster-secret", "", "--protected-mode", "no"];
     Cluster::with_network(2, 1, &open)

@@ -1,8 +1,7 @@
-//! A cluster goes to the next release node by node, under load, and can go back until the last one
-//! has.
+//! A rolling upgrade under load, which can be rolled back until the last node is upgraded.
 //!
-//! There is one build: a node that is told so by its environment says that it speaks one version
-//! more, and has a command, `APPEND.NEXT`, that exists from there on.
+//! Only one build is used: an environment variable makes a node claim the next cluster version, which adds the command
+//! `APPEND.NEXT`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use super::appends;
 use super::client::Run;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, integer, ok};
 
-/// `catalog::version::OVERRIDE_VAR`, with the version behind the newest.
+/// `catalog::version::OVERRIDE_VAR`, with the version after the newest.
 const NEXT: (&str, &str) = ("QUORATE_SPEAKS", "4");
 const _: () = assert!(NEWEST == 3, "raise NEXT");
 
@@ -43,7 +42,7 @@ fn refusal(reply: &Value) -> &str {
 
 fn upgrade(cluster: &mut Cluster) {
     let append = "APPEND.NEXT new x";
-    // Two of three, and one of them back again.
+    // Upgrade two of three, and roll one back.
     replace(cluster, 0, true);
     replace(cluster, 1, true);
     replace(cluster, 1, false);
@@ -64,8 +63,7 @@ fn upgrade(cluster: &mut Cluster) {
     }
 }
 
-/// Whoever joins has the cluster's settings, though its own say otherwise: they come with the
-/// checkpoint that it is sent.
+/// Cluster-wide settings arrive with the checkpoint, and override a joining node's own.
 #[test]
 fn a_joining_node_adopts_cluster_wide_settings() {
     let mut cluster = Cluster::on_loopback(2, 1, &SMALL_LOG);
@@ -109,7 +107,7 @@ fn a_cluster_is_upgraded_node_by_node() {
                 scope.spawn(move || appends::run_client(endpoint, number, 10, pause, run))
             })
             .collect();
-        // Also where this panics the clients have to end.
+        // Stop the clients even if the upgrade panics.
         let upgraded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade(&mut cluster);
         }));
@@ -129,7 +127,7 @@ fn a_cluster_is_upgraded_node_by_node() {
         }
     }
 
-    // Behind the rise there is no way back: with its data, nor without.
+    // Once the cluster version is raised, the old build is refused, with its data or without.
     let advice = "start this node with the build that the cluster's other nodes run";
     cluster.stop(2);
     cluster.start_with(2, &[], None);

@@ -1,4 +1,4 @@
-//! Two nodes with data and a small third that votes; and what a cluster does that stands in two zones.
+//! Two data nodes with a witness, and clusters that span two zones.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -8,10 +8,10 @@ use super::appends::{self, AppendHistory};
 use super::client::Run;
 use crate::kit::{Cluster, SMALL_LOG, Value, bulk, ok};
 
-/// The first address, so that it is another one that begins the cluster.
+/// The witness has the first address, so the bootstrap must choose another node.
 const WITNESS: usize = 0;
 
-/// How long a leader is waited for: a node that gets no CPU for a while is not to count as lost.
+/// A long election timeout, so that a node that briefly gets no CPU does not count as lost.
 const SLOW_ELECTION: [&str; 4] = [
     "--cluster-election-ms",
     "1000",
@@ -19,7 +19,7 @@ const SLOW_ELECTION: [&str; 4] = [
     "100",
 ];
 
-/// What nobody but a node with data may have on its disk.
+/// A value that must appear only on the disks of data nodes.
 const SECRET: &str = "known-to-those-with-data";
 
 fn two_and_a_witness(args: &[&str]) -> Cluster {
@@ -39,7 +39,7 @@ fn witness_flag(node: usize) -> &'static str {
     if node == WITNESS { "yes" } else { "no" }
 }
 
-/// Waits until both nodes with data, where they run, and the witness have all of the log.
+/// Waits until all three nodes have applied the leader's whole log.
 fn await_caught_up(cluster: &Cluster) {
     cluster.await_some("all have all", |cluster| {
         let last = cluster.number(cluster.leader(), "raft_last_index");
@@ -48,7 +48,7 @@ fn await_caught_up(cluster: &Cluster) {
     });
 }
 
-/// Loses one node while clients write through the others, and goes on.
+/// Kills a node under write load, checks that writes continue, and restarts it.
 fn kill_under_load(cluster: &mut Cluster, lost: usize, histories: &mut Vec<AppendHistory>) {
     await_caught_up(cluster);
     let run = Run::start();
@@ -160,7 +160,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     let slots = format!("{:?}", connection.run("CLUSTER SLOTS"));
     assert!(!slots.contains(port), "{slots}");
 
-    // Nobody misses it at `all`, and behind a log that is gone it needs no more than a place.
+    // Durability `all` does not wait for the witness. After a log purge, it needs only a log position to catch up.
     cluster.kill(WITNESS);
     assert_eq!(connection.run("WITH DURABILITY all SET a 2"), ok());
     let last = cluster.number(leader, "raft_last_index");
@@ -186,8 +186,8 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     cluster.expect_failure(WITNESS, "belongs to a witness");
 }
 
-/// What the witness has seen is on a disk that is gone: the other node does not lead as if nothing were missing, and
-/// an operator has the last word.
+/// An entry that the witness acknowledged exists only on a lost disk. The other data node must not be elected; only a
+/// forced recovery may discard the entry.
 #[test]
 fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     let mut cluster = two_and_a_witness(&[]);
@@ -234,7 +234,6 @@ fn a_witness_blocks_the_election_of_a_node_that_lacks_committed_entries() {
     cluster.wait_for_all(3);
 }
 
-/// A write waits for the other zone; not for one that is lost.
 #[test]
 fn a_write_waits_for_a_second_zone_unless_that_zone_is_down() {
     let mut cluster = Cluster::on_loopback(3, 1, &SLOW_ELECTION);

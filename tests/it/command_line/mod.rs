@@ -51,7 +51,7 @@ fn finish(command: &mut Command) -> Outcome {
     }
 }
 
-/// Runs it in an empty directory.
+/// Runs `quorate` in an empty directory.
 fn quorate(line: &str) -> Outcome {
     finish(&mut command(tempfile::tempdir().unwrap().path(), line))
 }
@@ -125,7 +125,7 @@ fn a_configuration_file_may_have_the_name_of_a_new_tool() {
             );
         }
     }
-    // The server never took these.
+    // These command lines are never valid for the server, so they run the tool.
     run("help verify").expect(0, "Usage: quorate verify");
     fs::write(directory.path().join("verify"), "expect 3\n").unwrap();
     run("verify").expect(1, "Usage: quorate verify");

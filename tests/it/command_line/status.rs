@@ -104,7 +104,7 @@ fn status_tracks_a_cluster_from_healthy_to_unavailable() {
         "{joining}"
     );
 
-    // It answers no `AUTH` yet.
+    // A joining node does not reply to `AUTH` yet.
     cluster.await_some("a report despite a password", |cluster| {
         (status_via(cluster, 3, "--pass pw --timeout 0.5").code == 4).then_some(())
     });
@@ -200,7 +200,7 @@ fn status_covers_every_group_of_a_partitioned_cluster() {
     assert!(text.contains("\nslots:   8192-16383, 1 keys, "), "{text}");
     assert_eq!(text.matches("\nADDRESS ").count(), 2, "{text}");
 
-    // Without a quorum, and then without anybody to ask.
+    // First without a quorum, then without any running member.
     for (node, members) in second.into_iter().zip([2, 0]) {
         cluster.kill(node);
         let report = await_report(&cluster, first[0], 4, |_| true);

@@ -1,4 +1,4 @@
-//! Reads everything back, and finds for each connection how far its unanswered commands came.
+//! Reads all data back, and finds for each connection which of its in-flight commands took effect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::kit::{Connection, Value, encode, ok};
 /// Expired keys are removed about ten times a second.
 const EXPIRY_MS_MAX: u64 = 10_000;
 
-/// What a database holds.
+/// The contents of a database.
 type Dataset = BTreeMap<Bytes, Entry>;
 
 /// Reads all keys of a database.
 ///
 /// # Errors
-/// A reply that makes no sense.
+/// On a connection failure or an unexpected reply.
 pub fn read_back(connection: &mut Connection, database: usize) -> Result<Dataset, String> {
     let broken = |error: std::io::Error| format!("reading back: {error}");
     let selected = connection.run(&format!("SELECT {database}"));
@@ -103,10 +103,10 @@ fn content(connection: &mut Connection, key: &[u8], kind: &str) -> std::io::Resu
     })
 }
 
-/// Waits until the keys that are past their expiry are gone from the selected database for good.
+/// Waits until expired keys are removed from the selected database, leaving `remaining` keys.
 ///
 /// # Errors
-/// When they stay.
+/// On a timeout.
 pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<(), String> {
     let started_ms = now_ms();
     loop {
@@ -122,11 +122,10 @@ pub fn wait_for_expiry(connection: &mut Connection, remaining: usize) -> Result<
     }
 }
 
-/// Compares a database with the models of all its writers, and brings each model to what was
-/// found.
+/// Compares a database with the models of all its writers, and updates each model to the actual state.
 ///
 /// # Errors
-/// What is missing, left over or different, by writer and key.
+/// The missing, extra or different keys, by writer.
 pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), String> {
     let names: Vec<Bytes> = writers.iter().map(|writer| prefix_of(writer)).collect();
     let mut ticks = 0;
@@ -197,7 +196,7 @@ fn part_of(dataset: &Dataset, prefix: &[u8]) -> Dataset {
     part
 }
 
-/// Finds the prefix of the unanswered steps that explains what was found.
+/// Finds the prefix of the in-flight steps that explains `found`.
 fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     let steps = std::mem::take(&mut writer.in_flight);
     let window = TimeWindow {
@@ -207,7 +206,7 @@ fn reconcile(writer: &mut Writer, found: &Dataset) -> Result<(), String> {
     match explain(&writer.model, &steps, found, window) {
         Some(model) => {
             writer.model = model;
-            // What is found rules where only bounds were known.
+            // Adopt the actual expiry times, where the model knew only bounds.
             writer.model.keys.clone_from(found);
             Ok(())
         }
@@ -236,8 +235,8 @@ fn explain(model: &Model, steps: &[Step], found: &Dataset, window: TimeWindow) -
         for command in &step.commands {
             let replies = model.possible_replies(command);
             if replies.len() > 1 {
-                // Lots are drawn once in a pipeline: look down every way, with the rest of this
-                // step and all behind it.
+                // A pipeline has at most one random command. Try each possible result, with the rest of this step and
+                // all later ones.
                 return replies.iter().find_map(|reply| {
                     explain_with_reply(
                         &model,
@@ -255,7 +254,7 @@ fn explain(model: &Model, steps: &[Step], found: &Dataset, window: TimeWindow) -
     None
 }
 
-/// As [`explain`], where the first step draws `reply`.
+/// Like [`explain`], assuming that `random_command` in the first step returned `reply`.
 fn explain_with_reply(
     model: &Model,
     steps: &[Step],
@@ -266,7 +265,7 @@ fn explain_with_reply(
 ) -> Option<Model> {
     let (step, rest) = steps.split_first()?;
     let mut model = model.clone();
-    // The commands of the step before the one that draws were run.
+    // The step's earlier commands were already applied to the model.
     let from = step
         .commands
         .iter()

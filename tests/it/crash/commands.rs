@@ -1,25 +1,24 @@
-//! What a connection sends, drawn from its seed alone: the same seed sends the same commands,
-//! whatever the node answers.
+//! Generates a connection's commands from its seed alone, independently of the node's replies.
 
 use super::model::Bytes;
 use crate::kit::SeededRng;
 
-/// A command, or the commands of one MULTI .. EXEC: what happens as a whole or not at all.
+/// An atomic unit: one command, or the commands of one MULTI .. EXEC.
 #[derive(Debug, Clone)]
 pub struct Step {
     pub commands: Vec<Vec<Bytes>>,
     pub transaction: bool,
-    /// Goes before the command, where it has levels of its own.
+    /// The level of a `WITH DURABILITY` prefix, if any.
     pub durability: Option<&'static str>,
 }
 
-/// Unix ms that is far off in every run: 2100-01-01.
+/// A Unix time in the far future: 2100-01-01.
 pub const FAR_MS: u64 = 4_102_444_800_000;
 
-/// How soon a fleeting key goes, at most.
+/// The longest TTL of a short-lived key.
 pub const SHORT_TTL_MS_MAX: u64 = 400;
 
-/// One connection's source of commands.
+/// One connection's command generator.
 pub struct CommandGenerator {
     random: SeededRng,
     connection: usize,
@@ -42,8 +41,8 @@ impl CommandGenerator {
         }
     }
 
-    /// The steps of one pipeline. At most one of them draws lots. `now_ms` is only used for the
-    /// deadlines of fleeting keys.
+    /// The steps of one pipeline, with at most one random command (SPOP). `now_ms` is used only for the expiry of
+    /// short-lived keys.
     pub fn pipeline(&mut self, now_ms: u64) -> Vec<Step> {
         let length = match self.random.below(10) {
             0..4 => 1,
@@ -71,7 +70,7 @@ impl CommandGenerator {
             .map(|_| self.command(now_ms, spops_left))
             .collect();
         if !self.owns_database {
-            // Whatever else happens, this and that stay equal over all connections.
+            // Atomicity check: the shared counter must equal the sum of the connections' counters.
             commands.push(command!["INCRBY", self.key("ticks"), "1"]);
             commands.push(command!["INCRBY", "shared:ticks", "1"]);
         }
@@ -100,7 +99,7 @@ impl CommandGenerator {
         }
     }
 
-    /// A key of this connection alone.
+    /// A key that only this connection uses.
     fn key(&self, name: &str) -> Bytes {
         format!("c{}:{name}", self.connection).into_bytes()
     }
@@ -226,7 +225,7 @@ impl CommandGenerator {
             8 => command!["LREM", key, "0", self.item()],
             9 => command!["LINSERT", key, "BEFORE", self.item(), self.item()],
             10 | 11 => command!["LMOVE", from, to, "LEFT", "RIGHT"],
-            // A list is no hash.
+            // A deliberate WRONGTYPE.
             _ => command!["HDEL", key, "x"],
         }
     }
@@ -278,7 +277,7 @@ impl CommandGenerator {
         }
     }
 
-    /// Keys that all connections change: each its own members of them.
+    /// A command on keys that all connections share; each changes only its own members.
     fn shared(&mut self) -> Vec<Bytes> {
         let member = self.one_of('m', 8);
         match self.random.below(7) {
@@ -298,7 +297,7 @@ impl CommandGenerator {
     }
 }
 
-/// Mostly short, now and then of several blocks of the disk.
+/// A random value: usually short, sometimes several disk blocks long.
 fn value(random: &mut SeededRng) -> Bytes {
     let length = match random.below(100) {
         0..60 => random.below(64),

@@ -1,5 +1,5 @@
-//! Cuts and flips in the files of a node that is down: a write that was never finished is cut,
-//! anything else that is not as it was written is refused, with its place named.
+//! Truncations and bit flips in a stopped node's files. Recovery truncates a torn last write, and refuses any other
+//! corruption with an error that gives its location.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -29,8 +29,7 @@ enum StopMode {
     Stop,
 }
 
-/// A directory in which keys 0 to `count` were set one by one, with a checkpoint behind the first
-/// `saved` of them.
+/// A directory in which keys `0..count` were set one by one, with a checkpoint after the first `saved`.
 fn populated(saved: usize, count: usize, mode: StopMode) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let mut node = Node::start(directory.path(), &ARGS);
@@ -66,7 +65,7 @@ fn expect_refusal(directory: &Path) -> NodeExit {
     exit
 }
 
-/// The keys that a node on `directory` serves, which must be the first so many; and what it said.
+/// Starts a node, and checks that its keys are a prefix of those written. Returns their count and its output.
 fn recover(directory: &Path) -> (usize, String) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();
@@ -85,7 +84,7 @@ fn segment(directory: &Path) -> PathBuf {
     directory.join("log/0000000000000001.segment")
 }
 
-/// Where the record of a key lies in the segment.
+/// The offset of a key's value in the segment.
 fn offset_of(path: &Path, number: usize) -> u64 {
     let bytes = fs::read(path).expect("a segment");
     let value = format!("value:{number}:");
@@ -115,7 +114,7 @@ fn a_truncated_log_tail_is_recovered_with_a_notice() {
         assert!(output.contains("truncated the log's tail"), "{output}");
         assert!(output.contains("0000000000000001.segment"), "{output}");
         assert!(output.contains("offset="), "{output}");
-        // What is written behind the cut stays.
+        // Writes after the truncation persist.
         let mut node = Node::start(copy.path(), &ARGS);
         let reply = node.connect().run("SET key:49 value:49:");
         assert_eq!(reply, ok());
@@ -150,7 +149,7 @@ fn a_bit_flip_inside_the_log_is_refused_with_its_location() {
         ] {
             assert!(output.contains(part), "record {number}, {part}: {output}");
         }
-        // A refusal changes nothing: the next start says the same.
+        // A refusal changes nothing: the next start reports the same error.
         let again = expect_refusal(copy.path()).output;
         let last = |output: &str| output.lines().last().map(String::from);
         assert_eq!(last(&output), last(&again));
@@ -206,8 +205,8 @@ fn a_missing_log_with_a_checkpoint_is_refused() {
     assert!(output.contains("log files are missing"), "{output}");
 }
 
-/// Wherever a bit flips: the node serves everything, or cuts a last write that it says was torn,
-/// or refuses. It never serves anything else.
+/// After any bit flip, the node serves all data, truncates a torn last write, or refuses to start. It never serves
+/// wrong data.
 #[test]
 fn a_bit_flip_anywhere_is_harmless_or_refused() {
     let seed = seed_from_env(SEED_VARIABLE);
@@ -229,7 +228,7 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
         }
         drop(node);
         let (count, output) = recover(copy.path());
-        // The second start finds the cut made.
+        // The first start has already truncated the log.
         truncations += usize::from(count == 59);
         assert!(
             matches!(count, 59 | 60),
@@ -239,8 +238,7 @@ fn a_bit_flip_anywhere_is_harmless_or_refused() {
     eprintln!("flips: {refusals} refused, {truncations} cut");
 }
 
-/// fjall takes a row whose end is damaged for the torn end of its journal: the row and all behind it
-/// are gone.
+/// fjall takes a row with a corrupt end marker for the torn tail of its journal, and drops it and all later rows.
 #[test]
 fn a_lost_node_id_or_vote_is_refused() {
     let original = populated(3, 6, StopMode::Kill);
@@ -260,13 +258,13 @@ fn a_lost_node_id_or_vote_is_refused() {
             assert!(is_reported, "{what}: {output}");
         };
         expect_error("writes are present");
-        // Without the count, by what is missing.
+        // Without the write counter, the missing row itself is detected.
         fs::remove_file(copy.path().join("meta.count")).expect("it goes");
         expect_error(missing);
     }
 }
 
-/// A byte that means something: zeros that were never written are left out.
+/// Picks a random file and offset, mostly avoiding unwritten zeros.
 fn random_offset(directory: &Path, random: &mut SeededRng) -> (PathBuf, u64) {
     let files = files(directory);
     loop {
@@ -281,7 +279,7 @@ fn random_offset(directory: &Path, random: &mut SeededRng) -> (PathBuf, u64) {
     }
 }
 
-/// All files below a directory, in a settled order.
+/// All files below a directory, sorted.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("a directory") {

@@ -1,5 +1,5 @@
-//! Consumers of a group, on a node that is killed: each entry goes to one of them, and comes back to it until it
-//! was acknowledged, and never after.
+//! A consumer group across crashes: each entry goes to one consumer, and is redelivered to it until it is acknowledged,
+//! and never after.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,15 +13,15 @@ use crate::kit::{Connection, Node, SMALL_LOG, SeededRng, Value, eventually, ok, 
 const CONSUMERS: usize = 4;
 const ROUNDS: u64 = 4;
 
-/// Entries that are acknowledged in each life at least.
+/// Minimum number of entries acknowledged per round.
 const ACKS_MIN: usize = 15;
 
-/// What the clients know for certain.
+/// The facts that the node has confirmed to the clients.
 #[derive(Default)]
 struct Confirmed {
     /// Ids of entries that were added.
     added: BTreeSet<String>,
-    /// To whom each was given.
+    /// The consumer to which each entry was delivered.
     delivered: BTreeMap<String, usize>,
     acknowledged: BTreeSet<String>,
 }
@@ -45,7 +45,7 @@ fn produce(connection: &mut Connection, confirmed: &Mutex<Confirmed>) -> io::Res
     }
 }
 
-/// Takes up what it was given before, then what is new. Some things it forgets, and finds them in its next life.
+/// Reads the consumer's pending entries, then new ones. Leaves some unacknowledged, to reread after the crash.
 fn consume(
     connection: &mut Connection,
     number: usize,
@@ -88,7 +88,7 @@ fn consume(
     }
 }
 
-/// Lets all work until the node is killed.
+/// Runs the producer and the consumers, then kills the node.
 fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng) {
     let port = node.port;
     let stopping = AtomicBool::new(false);
@@ -107,7 +107,7 @@ fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng)
             });
         }
         std::thread::sleep(Duration::from_millis(200 + random.below(800)));
-        // On a crowded machine that may be too short for anything to happen.
+        // On a loaded machine that may be too short for anything to happen.
         let done = || confirmed.lock().unwrap().acknowledged.len();
         eventually("some are acknowledged", || done() >= enough);
         stopping.store(true, Ordering::SeqCst);
@@ -115,7 +115,7 @@ fn crash_round(node: Node, confirmed: &Mutex<Confirmed>, random: &mut SeededRng)
     });
 }
 
-/// What is pending with one of the consumers.
+/// The ids of a consumer's pending entries.
 fn pending(connection: &mut Connection, number: usize) -> BTreeSet<String> {
     let reply = connection.run(&format!("XREADGROUP GROUP g c{number} STREAMS jobs 0"));
     ids(&reply).into_iter().collect()

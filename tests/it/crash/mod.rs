@@ -1,9 +1,8 @@
-//! A node that is killed at random moments loses nothing that it acknowledged.
+//! A node that is killed at random times loses nothing that it acknowledged.
 //!
-//! Several connections write over all shards and know what was acknowledged; the node is killed,
-//! while it writes a checkpoint or recovers too; then everything is read back. Each connection's
-//! keys must be what its acknowledged commands, and a prefix of those that were not answered,
-//! make them.
+//! Several connections write to all shards and record what was acknowledged. The node is killed, also during
+//! checkpoints and recovery, and then everything is read back. Each connection's keys must be the result of its
+//! acknowledged commands, plus a prefix of those still in flight.
 
 mod check;
 mod commands;
@@ -22,10 +21,10 @@ use commands::{CommandGenerator, SHORT_TTL_MS_MAX};
 use model::Model;
 use writer::Writer;
 
-/// Names the seed of a run that is to be repeated.
+/// Sets the seed, to repeat a run.
 const SEED_VARIABLE: &str = "QUORATE_CRASH_SEED";
 
-/// The databases of the connections; the last one's is its alone.
+/// The database of each connection. The last one is not shared.
 const DATABASES: [usize; 5] = [0, 0, 0, 5, 9];
 
 #[test]
@@ -58,7 +57,6 @@ fn writes_at_high_survive_kills_on_fjall() {
     crash_rounds("high", "fjall", 5);
 }
 
-/// Whatever a start left that was killed before it ever served, the next one copes with it.
 #[test]
 fn a_node_killed_while_creating_its_files_starts_again() {
     let seed = seed_from_env(SEED_VARIABLE);
@@ -80,7 +78,7 @@ fn a_node_killed_while_creating_its_files_starts_again() {
     }
 }
 
-/// 300 rounds over everything; `scripts/test --long`.
+/// 300 rounds over all levels and backends; `scripts/test --long`.
 #[test]
 #[ignore = "takes half an hour"]
 fn writes_survive_kills_at_length() {
@@ -91,7 +89,7 @@ fn writes_survive_kills_at_length() {
     }
 }
 
-/// A directory that stays when its test fails.
+/// A temporary directory that is kept if its test fails.
 struct KeepOnFailure(Option<tempfile::TempDir>);
 
 impl KeepOnFailure {
@@ -112,7 +110,7 @@ impl Drop for KeepOnFailure {
     }
 }
 
-/// One directory through `rounds` lives of its node.
+/// Runs `rounds` crashes and recoveries on one directory.
 fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
     let seed = seed_from_env(SEED_VARIABLE);
     eprintln!("{durability} on {backend}: {SEED_VARIABLE}={seed}");
@@ -132,7 +130,7 @@ fn crash_rounds(durability: &str, backend: &str, rounds: u64) {
         })
         .collect();
     for round in 0..rounds {
-        // One core, and four; the layout may change from life to life.
+        // Alternate between one shard and four, so that the layout changes across restarts.
         let cores: &[&str] = match (round % 2, random.below(3)) {
             (0, _) => &["--cores", "1"],
             (_, 0) => &["--cores", "5"],
@@ -180,7 +178,7 @@ fn crash_round(
             }
         }
         if random.one_in(2) {
-            // Into the midst of what the checkpoint does.
+            // Aim the kill at the middle of the checkpoint.
             std::thread::sleep(Duration::from_micros(random.below(60_000)));
         }
         stopping.store(true, Ordering::SeqCst);
@@ -222,7 +220,7 @@ fn compare_all(
             .map_err(|reason| format!("{reason}\nThe node said:\n{}", node.output()))?;
         check::wait_for_expiry(&mut connection, dataset.len())?;
     }
-    // What was recovered and compared comes back once more, unchanged.
+    // The recovered data must survive one more restart unchanged.
     let digest = connection.run("DEBUG DIGEST");
     if random.one_in(2) {
         node.stop();

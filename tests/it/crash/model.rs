@@ -1,5 +1,5 @@
-//! What one connection's keys must hold: Redis' commands over plain maps, with every reply
-//! foretold. Shared keys appear as the part of them that this connection owns.
+//! A model of one connection's keys: Redis commands over plain maps, predicting every reply. Of a shared key it holds
+//! only this connection's members.
 
 mod collections;
 mod strings;
@@ -10,19 +10,18 @@ use crate::kit::{Value, bulk, ok};
 
 pub type Bytes = Vec<u8>;
 
-/// What a key holds.
+/// A key's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     Text(Bytes),
     List(VecDeque<Bytes>),
     Set(BTreeSet<Bytes>),
     Hash(BTreeMap<Bytes, Bytes>),
-    /// Scores are whole numbers here.
+    /// Scores are integers here.
     Scored(BTreeMap<Bytes, i64>),
 }
 
-/// When a key goes, Unix ms. A relative expiry is only known to lie within bounds until the
-/// node tells.
+/// A key's expiry in Unix ms. A relative expiry is known only within bounds until the node reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deadline {
     Never,
@@ -36,17 +35,17 @@ pub struct Entry {
     pub deadline: Deadline,
 }
 
-/// Between which times the node ran a command, Unix ms.
+/// The interval in which the node ran a command, Unix ms.
 #[derive(Debug, Clone, Copy)]
 pub struct TimeWindow {
     pub from_ms: u64,
     pub to_ms: u64,
 }
 
-/// What a command must answer.
+/// The predicted reply to a command.
 enum Expected {
     Value(Value),
-    /// Depends on the moment: whether a key that goes at about this time was there.
+    /// Unpredictable, as for a key that expires at about this time.
     Anything,
     /// One of a set's members, or nil when there is none.
     MemberOf(Bytes),
@@ -89,10 +88,10 @@ pub struct Model {
 }
 
 impl Model {
-    /// Runs a command that was answered with `reply`.
+    /// Applies a command, and checks the node's `reply`.
     ///
     /// # Errors
-    /// When it must have been answered otherwise; the text says how.
+    /// If the reply differs from the prediction.
     pub fn run(
         &mut self,
         command: &[Bytes],
@@ -114,7 +113,7 @@ impl Model {
         }
     }
 
-    /// The replies that `command` may have been given if it ran: one, unless the node drew lots.
+    /// The possible results of `command`: several only for SPOP, which is random.
     pub fn possible_replies(&self, command: &[Bytes]) -> Vec<Option<Value>> {
         if command[0] != b"SPOP" {
             return vec![None];
@@ -127,14 +126,14 @@ impl Model {
         }
     }
 
-    /// Runs a command whose reply was never seen. `random_reply` is what the node drew, where it did.
+    /// Applies a command whose reply never arrived. `random_reply` is the assumed result of a random command.
     pub fn run_in_flight(
         &mut self,
         command: &[Bytes],
         random_reply: Option<&Value>,
         window: TimeWindow,
     ) {
-        // What is foretold is not compared with anything: only the state counts.
+        // Only the state matters here, not the predicted reply.
         let _ = self.run(command, random_reply.unwrap_or(&Value::Nil), window);
     }
 
@@ -152,7 +151,7 @@ impl Model {
 
     fn key_command(&mut self, name: &str, args: &[&[u8]], window: TimeWindow) -> Expected {
         match (name, args) {
-            // Whether a key that goes at about this time is still there, nobody can foretell.
+            // A short-lived key may or may not have expired.
             ("DEL", [key]) if is_short_lived(key) => {
                 self.keys.remove(*key);
                 Expected::Anything
@@ -254,7 +253,7 @@ impl Model {
         }
     }
 
-    /// Removes keys that are past `now_ms`.
+    /// Removes the keys that have expired by `now_ms`.
     pub fn remove_expired(&mut self, now_ms: u64) {
         self.keys
             .retain(|_, entry| !matches!(entry.deadline, Deadline::At(at_ms) if at_ms <= now_ms));
@@ -273,7 +272,7 @@ impl Model {
         }
     }
 
-    /// Replaces a key by one that does not expire; nothing in it removes the key.
+    /// Sets a key without an expiry. An empty collection removes the key.
     fn put(&mut self, key: &[u8], content: Content) {
         let deadline = Deadline::Never;
         self.keys.insert(key.to_vec(), Entry { content, deadline });
@@ -282,7 +281,7 @@ impl Model {
 }
 
 impl Deadline {
-    /// Whether it may be this one.
+    /// Whether `at_ms` is consistent with this deadline.
     pub fn may_be(&self, at_ms: u64) -> bool {
         match self {
             Deadline::Never => false,
@@ -292,7 +291,7 @@ impl Deadline {
     }
 }
 
-/// Whether a key may go at any moment by itself.
+/// Whether a key may expire at any time during the test.
 fn is_short_lived(key: &[u8]) -> bool {
     key.split(|byte| *byte == b':')
         .nth(1)

@@ -1,4 +1,4 @@
-//! One connection that writes until the node is gone, and knows what was acknowledged.
+//! A connection that writes until the node dies, and records what was acknowledged.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,17 +8,17 @@ use super::commands::{CommandGenerator, Step};
 use super::model::{Bytes, Model, TimeWindow};
 use crate::kit::{Connection, Value, encode};
 
-/// A connection of the test, over the node's lives.
+/// One test client, across restarts of the node.
 pub struct Writer {
     pub name: String,
     pub database: usize,
     pub model: Model,
     pub generator: CommandGenerator,
-    /// Sent to a node that died, and not answered: a prefix of it may have happened.
+    /// Steps sent without a reply before the node died. Any prefix of them may have taken effect.
     pub in_flight: Vec<Step>,
-    /// When the unanswered steps were sent.
+    /// When the in-flight steps were sent.
     pub sent_ms: u64,
-    /// Steps that were answered, over all lives.
+    /// Steps acknowledged over all rounds.
     pub acknowledged: u64,
 }
 
@@ -42,7 +42,7 @@ impl Step {
         encode(&["EXEC"], out);
     }
 
-    /// Waits for the replies to each command, once all of the step was answered.
+    /// Reads the step's replies, one for each command.
     fn replies(&self, connection: &mut Connection) -> io::Result<Vec<Value>> {
         if !self.transaction {
             return Ok(vec![connection.reply()?]);
@@ -57,7 +57,7 @@ impl Step {
     }
 }
 
-/// Whether a stopping node refused, so that nobody knows what happened.
+/// Whether this is an error from a stopping node, which leaves the outcome unknown.
 fn is_refusal(reply: &Value) -> bool {
     matches!(reply, Value::Error(text)
         if text.starts_with("SHUTDOWN") || text.starts_with("UNCERTAIN"))
@@ -67,7 +67,7 @@ impl Writer {
     /// Writes until the connection breaks, which must not be before `stopping` is set.
     ///
     /// # Errors
-    /// A reply that is not what the commands before it make it, or an end too early.
+    /// If a reply differs from the model, or the connection breaks too early.
     pub fn run(&mut self, port: u16, stopping: &AtomicBool) -> Result<(), String> {
         let name = self.name.clone();
         let broken = |error: io::Error| format!("{name}: {error}");
@@ -95,8 +95,7 @@ impl Writer {
         }
     }
 
-    /// Sends one pipeline and checks its replies. What was not answered stays in `in_flight`,
-    /// the first step last.
+    /// Sends one pipeline and checks its replies. Steps without a reply stay in `in_flight`, in reverse order.
     fn pipeline(
         &mut self,
         connection: &mut Connection,
@@ -142,7 +141,7 @@ impl Writer {
     }
 }
 
-/// Bytes for a person, the beginning of long ones.
+/// Formats bytes for a message, truncating long values.
 pub fn format_bytes(bytes: &[u8]) -> String {
     let start = bytes[..bytes.len().min(40)].escape_ascii();
     match bytes.len() {

@@ -1,11 +1,11 @@
-//! What `redis-server` dumps is restored here.
+//! `RESTORE` accepts the `DUMP` payloads of `redis-server`.
 
 use crate::kit::{Redis, SeededRng, TestClient, Value, for_each_core_count, ok};
 
-/// Values of each kind, and for each way in which Redis may hold them.
+/// Values per type and encoding.
 const VALUES: usize = 60;
 
-/// Settings of Redis with which collections are small ones, or never.
+/// Values for Redis' encoding limits: with compact encodings, and without.
 const LIMIT_VALUES: [&str; 2] = ["512", "0"];
 
 const LIMIT_NAMES: [&str; 4] = [
@@ -15,7 +15,7 @@ const LIMIT_NAMES: [&str; 4] = [
     "list-max-listpack-size",
 ];
 
-/// How a value is made and read.
+/// For each type, the commands that create and read a value.
 const KINDS: [(&str, &str); 5] = [
     ("SET k", "GET k"),
     ("RPUSH k", "LRANGE k 0 -1"),
@@ -48,7 +48,7 @@ fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
             3 => command.push(element(rng, only_numbers)),
             4 => {
                 let infinite = rng.one_in(20);
-                // Of so few digits that Redis 7.0 prints it as 7.2 does.
+                // Few enough digits that Redis 7.0 prints the score as 7.2 does.
                 let score = (rng.next() as i64 >> (20 + rng.below(44))) as f64 / 8.0;
                 let score = if infinite { f64::INFINITY } else { score };
                 command.push(score.to_string().into_bytes());
@@ -60,7 +60,7 @@ fn create_command(rng: &mut SeededRng, kind: usize) -> Vec<Vec<u8>> {
     command
 }
 
-/// A value as it is read; fields of a hash are in no order.
+/// Reads the value, with a hash's unordered fields sorted.
 fn read(client: &mut TestClient, kind: usize) -> Vec<Vec<Vec<u8>>> {
     let reply = client.run(KINDS[kind].1);
     if kind == 0 {

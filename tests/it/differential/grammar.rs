@@ -1,4 +1,4 @@
-//! What random steps are made of.
+//! Command templates from which random steps are generated.
 
 use std::fmt;
 
@@ -6,14 +6,13 @@ use crate::kit::SeededRng;
 
 use super::server::ComparedServer;
 
-/// The keys that commands name: two for lists, two for sorted sets. Redis up to 7.0 does not look at
-/// who waits when a value of another type takes a key's place.
+/// The keys in use: two for lists, two for sorted sets. They are separate because Redis up to 7.0 does not check
+/// blocked clients when a key is overwritten with another type.
 pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Commands with the kinds of their arguments: `k` any key, `l` one of a list, `z` one of a sorted set, `m`
-/// member, `n` small number, `e` end of a list, `x` a script that pushes to two keys, `t` a key of a stream, `c` a
-/// consumer, `C` a
-/// script that counts; a word in brackets is left out at random; anything else stands for itself.
+/// Command templates. Placeholders: `k` any key, `l` a list key, `z` a sorted set key, `t` a stream key, `m` a member,
+/// `n` a small number, `e` a list end, `c` a consumer, `x` a script that pushes to two keys, `C` a counter script. A
+/// word in brackets is omitted at random; any other word is literal.
 pub const WRITING: &[&str] = &[
     "RPUSH l m [m] [m]",
     "LPUSH l m [m] [m]",
@@ -64,8 +63,8 @@ pub const BLOCKING: &[&str] = &[
     "BLPOP l",
 ];
 
-/// Streams with a group. None goes: Redis has another error for who waits then since 7.2, and gives him all
-/// streams that he asked for.
+/// Streams with a consumer group. None is deleted: since 7.2, Redis then gives a blocked client a different error, and
+/// it replies with all requested streams.
 pub const GROUPS: &[&str] = &[
     "XADD t 1-* n m",
     "XADD t 1-* n m",
@@ -91,7 +90,7 @@ pub const GROUPS_BLOCKING: &[&str] = &[
     "XREAD BLOCK 0 STREAMS t $",
 ];
 
-/// What eventual databases take, on one node.
+/// Commands that eventual databases support, on one node.
 pub const EVENTUAL: &[&str] = &[
     "SET k m",
     "SET k n",
@@ -133,7 +132,7 @@ pub const EVENTUAL: &[&str] = &[
     "EVAL C 1 k",
 ];
 
-/// Scripts as those that limit rates.
+/// Counter scripts, like those of rate limiters.
 const COUNTER_SCRIPTS: [&str; 3] = [
     "return redis.call('INCRBY', KEYS[1], 2)",
     "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 100) end return n",
@@ -159,7 +158,7 @@ pub const CHANNELS: &[&str] = &[
     "RESET",
 ];
 
-/// Scripts that make a list ready and a sorted set, in this order or the other one.
+/// Scripts that make a list and a sorted set ready, in either order.
 const PUSH_SCRIPTS: [&str; 3] = [
     "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('ZADD', KEYS[2], 1, 'x', 2, 'y')",
     "redis.call('RPUSH', KEYS[1], 1) return redis.call('LPOP', KEYS[1])",
@@ -167,15 +166,16 @@ const PUSH_SCRIPTS: [&str; 3] = [
      return redis.call('RPUSH', KEYS[1], 'x')",
 ];
 
-/// What one client does.
+/// One client's action.
 pub enum Step {
-    /// Sends requests in one piece. A word `@n` stands for the id of client n.
+    /// Sends requests in one write. A word `@n` stands for the id of client n.
     Send {
         client: usize,
         lines: Vec<Vec<String>>,
     },
-    /// Closes its connection, and comes again.
-    Reconnect { client: usize },
+    Reconnect {
+        client: usize,
+    },
 }
 
 impl fmt::Display for Step {
@@ -204,7 +204,7 @@ impl Step {
                 &template_sets[..1],
             );
         }
-        // Somebody must be left to serve the others.
+        // One client must stay unblocked, to unblock the others.
         let is_last = waiting.len() + 1 == super::CLIENTS;
         let template_sets = if is_last {
             &template_sets[..1]
@@ -216,7 +216,7 @@ impl Step {
         let mut lines: Vec<_> = (0..count)
             .map(|_| random_command(rng, template_sets))
             .collect();
-        // Redis serves who waits between the requests of one piece, and we behind them.
+        // Redis serves blocked clients between pipelined requests, and quorate after them, so use a transaction.
         if is_batch && template_sets[0] != CHANNELS {
             lines.insert(0, vec!["MULTI".into()]);
             lines.push(vec!["EXEC".into()]);
@@ -224,8 +224,8 @@ impl Step {
         Step::Send { client, lines }
     }
 
-    /// What becomes of a blocked client. Only one command is queued behind a blocked one at a time: those of two
-    /// clients that are released together may run in either order.
+    /// A step for a blocked client. Only one client at a time has a command queued after its blocked one: those of two
+    /// clients that are unblocked together may run in either order.
     fn for_blocked_client(
         rng: &mut SeededRng,
         client: usize,
@@ -246,7 +246,7 @@ impl Step {
                     lines: vec![line],
                 }
             }
-            // Behind the command that waits.
+            // Queued after the blocked command.
             _ => Step::Send {
                 client,
                 lines: vec![random_command(rng, writing)],

@@ -1,10 +1,10 @@
-//! Random scripts: what they return, what they leave, and where they fail.
+//! Generates random Lua scripts, to compare their results, effects and errors.
 
 use crate::kit::SeededRng;
 
 use super::grammar::{KEYS, Step, WRITING, random_command};
 
-/// Commands that only scripts send, whose replies show how they become Lua's values.
+/// Commands that only scripts send, to test how replies convert to Lua values.
 const READING: &[&str] = &[
     "GET k",
     "STRLEN k",
@@ -27,7 +27,7 @@ const READING: &[&str] = &[
     "ECHO m",
 ];
 
-/// A script that a client runs, by its text or its digest.
+/// A step that runs a random script with `EVAL` or `EVAL_RO`.
 pub fn script(rng: &mut SeededRng) -> Step {
     let mut writer = ScriptWriter {
         rng,
@@ -51,14 +51,14 @@ pub fn script(rng: &mut SeededRng) -> Step {
 struct ScriptWriter<'s> {
     rng: &'s mut SeededRng,
     text: String,
-    /// Variables `v0`.. that are there, of any kind.
+    /// Number of declared variables `v0`, `v1`, .., of any type.
     locals: usize,
 }
 
 impl ScriptWriter<'_> {
     fn line(&mut self, line: &str) {
         self.text.push_str(line);
-        // Errors name the line.
+        // Error messages contain the line number, so vary the line breaks.
         self.text.push(if self.rng.one_in(2) { '\n' } else { ' ' });
     }
 
@@ -103,7 +103,7 @@ impl ScriptWriter<'_> {
         }
     }
 
-    /// Of the whole script, although it may be written inside a block: then it is nil outside.
+    /// Declares a variable. Later code may use it anywhere, even outside the block that declares it.
     fn declare(&mut self, value: &str) -> String {
         let name = self.locals;
         self.locals += 1;
@@ -114,7 +114,7 @@ impl ScriptWriter<'_> {
         let templates = if self.rng.one_in(2) { READING } else { WRITING };
         let mut words = random_command(self.rng, &[templates]);
         if words[0] == "EVAL" {
-            // Not from scripts: what Redis says of it is its own.
+            // Scripts cannot call EVAL, and the error text is specific to Redis.
             words = vec!["PING".into()];
         }
         let quoted = words.iter().map(|word| match &word[..] {

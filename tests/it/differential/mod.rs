@@ -1,12 +1,11 @@
-//! Random steps of several clients, here and at `redis-server`: the same replies.
+//! Differential tests: random steps of several clients must get the same replies from quorate and `redis-server`.
 //!
-//! A step is what one client sends: a command, several at once, a transaction. The next one begins
-//! when everybody who can answer has answered, so that both servers meet the same order. That is
-//! known without any pause: all clients that are still owed a reply must be blocked, and `INFO` says
-//! how many are.
+//! In a step, one client sends a command, a pipeline or a transaction. The next step starts only when all available
+//! replies have arrived, so that both servers see the same order. That needs no sleep: every client with a pending
+//! reply must be blocked, and `INFO` gives their number.
 //!
-//! What draws at random, and what has no order, is not asked for. Each case comes from a seed:
-//! `ALIKE_SEED` names the first, `ALIKE_CASES` how many there are.
+//! Commands with random or unordered replies are not used. Each case comes from a seed: `ALIKE_SEED` sets the first,
+//! `ALIKE_CASES` their number.
 
 mod dumps;
 mod grammar;
@@ -19,26 +18,26 @@ use crate::kit::{CORES, Redis, SeededRng, Server};
 use grammar::{BLOCKING, CHANNELS, EVENTUAL, GROUPS, GROUPS_BLOCKING, Step, WRITING};
 use server::{ComparedServer, StepBarrier};
 
-/// Clients of a case.
+/// Clients per case.
 const CLIENTS: usize = 5;
 
-/// Steps of a case.
+/// Steps per case.
 const STEPS: usize = 60;
 
-/// Cases: some seconds' worth.
+/// Cases per test; they take a few seconds.
 const CASES: u64 = 20;
 
-/// Those of the tests that take long.
+/// Cases per long-running test.
 const CASES_LONG: u64 = 1000;
 
-/// Cases that are shown when they fail.
+/// Maximum number of failed cases to print.
 const FAILURES_MAX: usize = 5;
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// What is there, in an order that both have.
+/// The server's data, in a form and order that is comparable between servers.
 fn dataset(server: &mut ComparedServer) -> Vec<String> {
     let mut found = Vec::new();
     for key in grammar::KEYS {
@@ -59,10 +58,10 @@ fn dataset(server: &mut ComparedServer) -> Vec<String> {
     found
 }
 
-/// Plays the steps that `next` draws to both servers.
+/// Runs the steps that `next` generates on both servers.
 ///
 /// # Errors
-/// What they answer differently.
+/// The history, if replies or final data differ.
 fn run_case(
     case: u64,
     ours: &mut ComparedServer,
@@ -94,15 +93,15 @@ fn run_case(
     }
 }
 
-/// Draws the next step; it may look who waits.
+/// Generates the next step. It may check which clients are blocked.
 type StepGenerator = dyn Fn(&mut SeededRng, &ComparedServer) -> Step;
 
-/// Plays `count` cases with one shard, and with four.
+/// Runs `count` cases with one shard, and with four.
 fn compare(count: u64, barrier: StepBarrier, next: &StepGenerator) {
     compare_with(&Redis::start(), &[], count, barrier, next);
 }
 
-/// The same against this Redis, of servers with these settings.
+/// Like `compare`, against `redis`, and with extra server arguments.
 fn compare_with(
     redis: &Redis,
     args: &[&str],
@@ -122,7 +121,7 @@ fn compare_with(
         let failures: Vec<String> = failures.take(FAILURES_MAX).collect();
         assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     };
-    // Redis against itself: what differs then is the test's own fault.
+    // Redis against itself: any difference is then a bug in the test.
     match std::env::var_os("ALIKE_REDIS") {
         Some(_) => run_all(Redis::start().port()),
         None => { CORES.iter() }.for_each(|cores| run_all(Server::start(*cores, args).port())),

@@ -1,4 +1,4 @@
-//! One of the two servers, with its clients.
+//! One of the two compared servers, with its clients.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use crate::kit::{Connection, SeededRng, TEST_TIMEOUT, Value, field};
 
 use super::grammar::Step;
 
-/// Longest until all who can answer have answered, above any deadline of a node.
+/// Timeout for a step's replies; above any timeout of a node.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Client {
@@ -36,19 +36,19 @@ impl Client {
     }
 }
 
-/// How it is known that nobody will be told more.
+/// How to detect that all replies of a step have arrived.
 #[derive(Clone, Copy)]
 pub enum StepBarrier {
-    /// Who is still owed a reply is blocked.
+    /// Every client with a pending reply is blocked.
     Blocked,
-    /// Everybody got the reply to a PING, which comes behind messages.
+    /// Every client got the reply to a PING, which follows any messages.
     Pinged,
 }
 
-/// What each client was told in a step.
+/// The replies that each client received in a step.
 pub type Replies = Vec<Vec<String>>;
 
-/// A reply to be read by people.
+/// Formats a reply, with its type, for comparison and display.
 pub fn format_typed(value: &Value) -> String {
     let all = |values: &[Value]| {
         values
@@ -89,7 +89,7 @@ impl ComparedServer {
         }
     }
 
-    /// Begins a case: no data, and new clients of both protocols.
+    /// Starts a case: no data, and new clients of both protocols.
     pub fn start_case(&mut self, count: usize, rng: &mut SeededRng) {
         self.clients.clear();
         crate::kit::eventually("the last case's clients are gone", || self.blocked() == 0);
@@ -116,18 +116,17 @@ impl ComparedServer {
         self.control.call(words).expect("the server answers")
     }
 
-    /// Clients that are blocked, as the server says.
+    /// The server's `blocked_clients`.
     fn blocked(&mut self) -> usize {
         let info = self.call(&["INFO", "clients"]).text();
         let blocked = field(&info, "blocked_clients").expect("blocked_clients");
         blocked.parse().expect("a number")
     }
 
-    /// Does a step, and answers what everybody was told until nobody can be told more. At least as
-    /// much as `expected` is waited for.
+    /// Runs a step, and returns all replies that it causes. Waits for at least as many as `expected` has.
     ///
     /// # Errors
-    /// When that does not come to an end.
+    /// On a timeout.
     pub fn run_step(&mut self, step: &Step, expected: Option<&Replies>) -> Result<Replies, String> {
         match step {
             Step::Send { client, lines } => {
@@ -160,12 +159,12 @@ impl ComparedServer {
         let mut found = vec![Vec::new(); self.clients.len()];
         loop {
             self.read_available(&mut found);
-            // All who were owed a reply before the question are blocked when it is answered.
+            // Every client that had a pending reply before INFO must be blocked by then.
             let (waiting, blocked) = (self.waiting().len(), self.blocked());
             if blocked == waiting
                 && expected.is_none_or(|expected| has_all_replies(&found, expected))
             {
-                // What was said before somebody was blocked is on its way by now.
+                // After one more round trip, replies written before a client blocked have been sent.
                 self.blocked();
                 if !self.read_available(&mut found) {
                     return Ok(found);
@@ -179,7 +178,7 @@ impl ComparedServer {
         }
     }
 
-    /// Takes the replies that came, and says if there were any.
+    /// Reads the available replies. Returns whether there were any.
     fn read_available(&mut self, found: &mut Replies) -> bool {
         let before: usize = found.iter().map(Vec::len).sum();
         for (client, found) in self.clients.iter_mut().zip(&mut *found) {
@@ -191,7 +190,7 @@ impl ComparedServer {
         before < found.iter().map(Vec::len).sum()
     }
 
-    /// What subscribers were told: a ping's reply comes behind it.
+    /// Collects each client's messages, up to the reply to a PING.
     fn messages(&mut self, expected: Option<&Replies>) -> Replies {
         self.pings += 1;
         let text = format!("ping {}", self.pings);
@@ -216,9 +215,9 @@ impl ComparedServer {
                     message => found.push(format_typed(&message)),
                 }
             }
-            // Since 7.2 who publishes to itself has its reply first.
+            // Since Redis 7.2, a client that publishes to itself gets its reply before the message.
             found.sort_by_key(|reply| reply.contains("message\" "));
-            // Which pattern comes first is not said.
+            // The order of pattern matches is unspecified.
             for run in found.chunk_by_mut(|one, other| is_pmessage(one) && is_pmessage(other)) {
                 run.sort();
             }

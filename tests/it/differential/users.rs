@@ -1,10 +1,10 @@
-//! Random rules for a user, here and at `redis-server`: what is wrong with them, and what the user may do.
+//! Compares random ACL rules with `redis-server`: their syntax errors, and the permissions that they grant.
 
 use crate::kit::{Connection, Redis, SeededRng, TEST_TIMEOUT, Value, for_each_core_count};
 
 use super::{CASES, CASES_LONG, env_number};
 
-/// Rules of `ACL SETUSER`, with `_` for a blank. Those that are wrong by themselves are few.
+/// Rules of `ACL SETUSER`, with `_` for a space. A few are invalid.
 const RULES: &[&str] = &[
     "on off nopass >one >two <one resetpass reset clearselectors sanitize-payload nonsense",
     "~a* ~b %R~c* %W~c* %RW~d %R~* ~* ~a?c ~[ab]* allkeys resetkeys %~x",
@@ -16,7 +16,7 @@ const RULES: &[&str] = &[
     "(+get_~a*) (%W~c*_+set) (~*_+@read) (&b_+publish_+subscribe) (+@all) (~d_allcommands) (nonsense)",
 ];
 
-/// Requests that a user may be allowed: `k` is a key, `c` a channel.
+/// Requests for `ACL DRYRUN`: `k` is a key, `c` a channel.
 const REQUESTS: &[&str] = &[
     "GET k",
     "SET k v",
@@ -72,7 +72,7 @@ const REQUESTS: &[&str] = &[
 
 const KEYS: [&str; 6] = ["a", "ab", "abc", "b", "cd", "d"];
 
-/// A text without what 7.2 words anew, and without the secret that only Redis repeats.
+/// Removes wording that changed in Redis 7.2, and the password that only Redis echoes.
 fn normalized(text: &str) -> String {
     let text = text.replace("This user has", "User u has");
     match text.split_once("modifier '") {
@@ -91,7 +91,7 @@ fn call_normalized(connection: &mut Connection, words: &[String]) -> String {
     }
 }
 
-/// Rules of keys and channels, and the passwords.
+/// The user's key patterns, channel patterns and passwords.
 fn patterns(connection: &mut Connection) -> String {
     let user = connection.run("ACL GETUSER u");
     let fields = user.elements().chunks(2);
@@ -107,10 +107,10 @@ fn words(line: &str) -> Vec<String> {
     line.split(' ').map(String::from).collect()
 }
 
-/// Plays one case to both.
+/// Runs one case on both servers.
 ///
 /// # Errors
-/// What they answer differently.
+/// If their replies differ.
 fn run_case(case: u64, servers: &mut [Connection; 2]) -> Result<(), String> {
     let mut rng = SeededRng::new(case);
     let mut history = format!("ALIKE_SEED={case}");

@@ -1,5 +1,5 @@
-//! Eventual databases over real processes: what is refused, what one node does, and that nodes come to the same,
-//! whoever was away. With the cases in which KeyDB's nodes did not.
+//! Eventual databases on real processes: rejected commands, single-node behaviour, and convergence after crashes and
+//! partitions. Includes cases in which KeyDB's nodes diverged.
 
 mod nodes;
 mod partitions;
@@ -14,7 +14,7 @@ use crate::kit::{
 /// Databases 14 and 15 are eventual.
 pub const EVENTUAL_ARGS: [&str; 2] = ["--eventual-databases", "14 15"];
 
-/// A connection to an eventual database that has its data.
+/// Selects an eventual database and waits until it has loaded.
 fn select_eventual(mut connection: Connection) -> Connection {
     assert_eq!(connection.run("SELECT 14"), ok());
     eventually("the node has its data", || {
@@ -29,7 +29,7 @@ fn open(server: &Server) -> Connection {
     )
 }
 
-/// What would lose something is refused, with the way out.
+/// Commands that could lose updates are rejected, and the error suggests an alternative.
 #[test]
 fn unsupported_commands_are_rejected_with_a_reason() {
     for_each_core_count(|mut server| {
@@ -71,14 +71,14 @@ fn unsupported_commands_are_rejected_with_a_reason() {
         }
         let two = call(&mut connection, &["EVAL", "return 1", "2", "a", "b"]);
         assert!(two.is_error("CROSSSLOT"), "{two:?}");
-        // One that is refused spoils its transaction.
+        // A rejected command aborts its transaction.
         connection.run("MULTI");
         assert!(connection.run("LPUSH k v").is_error("ERR LPUSH is refused"));
         assert!(connection.run("EXEC").is_error("EXECABORT"));
         let large = vec![b'x'; 9 << 20];
         let reply = connection.call(&[b"SET", &b"k"[..], &large]).unwrap();
         assert!(reply.text().contains("has 8 MB at most"), "{reply:?}");
-        // Nothing goes from one kind to the other.
+        // Keys cannot move between eventual and replicated databases.
         connection.run("SELECT 0");
         connection.run("SET here 1");
         for line in ["MOVE here 14", "COPY here there DB 14", "SWAPDB 0 14"] {
@@ -162,7 +162,7 @@ fn only_empty_databases_can_change_their_kind() {
     });
 }
 
-/// What several cores have comes as one reply, and a client sees what it has written.
+/// Results from several cores are merged into one reply, and a client reads its own writes.
 #[test]
 fn multi_key_commands_span_all_cores() {
     for_each_core_count(|mut server| {
@@ -189,7 +189,7 @@ fn multi_key_commands_span_all_cores() {
         assert_eq!(replies[..2], [ok(), Value::Array(expected)]);
         let seen = vec![bulk("new"), Value::Nil, bulk("key:8")];
         assert_eq!(replies[3..], [Value::Array(seen), integer(500)]);
-        // Two keys may have one core, which may be the client's.
+        // Covers pairs of keys on the same core, including the client's core.
         let pairs = (1..500).map(|n| format!("MGET key:0 key:{n}"));
         let replies = connection.pipeline(&pairs.collect::<Vec<_>>()).unwrap();
         assert!(replies.iter().all(|reply| reply.elements().len() == 2));
@@ -208,7 +208,7 @@ fn multi_key_commands_span_all_cores() {
         assert_eq!(scanned, sorted);
         assert_eq!(connection.run("KEYS key:*").elements().len(), 500);
         assert!(keys.contains(&connection.run("RANDOMKEY").text()));
-        // One after the other, and each reply in its place.
+        // A transaction's commands run and reply in order.
         let lines = [
             "MULTI",
             "INCR count",
@@ -266,7 +266,7 @@ fn application(script: &str) -> PathBuf {
     root.join("tests/it/apps").join(script)
 }
 
-/// Runs a site on one of three nodes, and kills the other two.
+/// Runs a web application against one of three nodes, and kills the other two.
 fn survives_quorum_loss(interpreter: &Path, script: &str) {
     let mut cluster = Cluster::of_three(&EVENTUAL_ARGS);
     select_eventual(cluster.connect(0));
@@ -291,7 +291,7 @@ fn express_sessions_and_rate_limits_survive_quorum_loss() {
     survives_quorum_loss(Path::new("node"), "eventual_site.js");
 }
 
-/// The same site that others run on a database with a log.
+/// Other tests run the same application on a replicated database.
 #[test]
 fn django_redis_works_on_an_eventual_database() {
     let server = Server::start(4, &["--eventual-databases", "1"]);

@@ -1,4 +1,4 @@
-//! Three nodes that are there, and that die and come back.
+//! Replication of eventual databases among three nodes, including crashes and restarts.
 
 use crate::kit::{Cluster, Connection, Value, bulk, eventually, integer, ok};
 
@@ -8,7 +8,7 @@ fn query_all(connections: &mut [Connection], line: &str) -> Vec<Value> {
     connections.iter_mut().map(|one| one.run(line)).collect()
 }
 
-/// Waits until every node answers this.
+/// Waits until every node returns `reply` for the command `line`.
 pub fn expect(connections: &mut [Connection], line: &str, reply: &Value) {
     eventually(&format!("{line}: {reply:?}"), || {
         query_all(connections, line).iter().all(|one| one == reply)
@@ -35,7 +35,7 @@ fn writes_on_any_node_reach_the_others() {
             .iter()
             .all(|ttl| ttl.int() > 900)
     );
-    // Each adds, at once.
+    // Concurrent increments on all nodes add up.
     for _ in 0..50 {
         query_all(&mut all, "INCR count");
     }
@@ -54,7 +54,7 @@ fn writes_on_any_node_reach_the_others() {
     expect(&mut all, "EXISTS count", &integer(0));
     query_all(&mut all, "INCR count");
     expect(&mut all, "GET count", &bulk("3"));
-    // Short lives end everywhere by themselves.
+    // A key with a short TTL expires on every node.
     all[0].run("SET brief 1 PX 300");
     expect(&mut all, "EXISTS brief", &integer(0));
     let subscriber = &mut cluster.connect(2);
@@ -74,7 +74,8 @@ fn writes_on_any_node_reach_the_others() {
     }
 }
 
-/// One node is enough for writes. Who comes back has what it missed, and its own writes of before if others have them.
+/// One node is enough for writes. A restarted node recovers the writes it missed, and its own earlier writes if a peer
+/// has them.
 #[test]
 fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
     let mut cluster = Cluster::of_three(&EVENTUAL_ARGS);
@@ -96,7 +97,7 @@ fn one_of_three_nodes_accepts_writes_and_resyncs_the_others() {
     for node in [1, 2] {
         cluster.start(node, &[]);
     }
-    // Before it has the data it does not say that there is none.
+    // A node that is still loading must not report keys as missing.
     let mut restarted: Vec<Connection> = [1, 2]
         .map(|node| select_eventual(cluster.connect(node)))
         .into();

@@ -1,5 +1,5 @@
-//! Nodes that are cut off and meet again. In these cases KeyDB's nodes had deleted keys back, or did not agree any
-//! more: <https://github.com/Snapchat/KeyDB/issues/83>, 247, 366, 390.
+//! Convergence after network partitions. In these cases KeyDB resurrected deleted keys or diverged:
+//! <https://github.com/Snapchat/KeyDB/issues/83>, 247, 366, 390.
 
 use crate::kit::{Cluster, Connection, Value, bulk, integer, ok};
 
@@ -15,7 +15,7 @@ fn partitionable_cluster() -> Option<(Cluster, Vec<Connection>)> {
     Some((cluster, all))
 }
 
-/// Issues 83 and 390: a key that was deleted while a node was away is there again when that comes back.
+/// In KeyDB (issues 83 and 390), a key deleted while a node was unreachable reappeared when the node rejoined.
 #[test]
 fn deleted_keys_stay_deleted_when_a_node_rejoins() {
     let Some((cluster, mut all)) = partitionable_cluster() else {
@@ -29,7 +29,7 @@ fn deleted_keys_stay_deleted_when_a_node_rejoins() {
     for n in 0..100 {
         assert_eq!(all[n % 2].run(&format!("DEL key:{n}")), integer(1));
     }
-    // It is there for its own clients, who write as well.
+    // The isolated node still serves reads and writes.
     assert_eq!(all[2].run("GET key:7"), bulk("v"));
     assert_eq!(all[2].run("SET alone yes"), ok());
     cluster.network().heal();
@@ -39,8 +39,8 @@ fn deleted_keys_stay_deleted_when_a_node_rejoins() {
     expect(&mut all, "DBSIZE", &integer(101));
 }
 
-/// Issues 247 and 366: two write the same keys at the same time, or on both sides of a cut, and each stays with the
-/// other's value, or its own.
+/// In KeyDB (issues 247 and 366), two nodes that wrote the same key concurrently, or on both sides of a partition,
+/// ended up with different values.
 #[test]
 fn conflicting_writes_converge() {
     let Some((cluster, mut all)) = partitionable_cluster() else {
@@ -69,11 +69,11 @@ fn conflicting_writes_converge() {
         all[0].run("INCRBY count 2");
         all[2].run("INCR count");
     }
-    // So much later that the nodes' shared time tells it for certain.
+    // Long enough that the nodes' shared clock orders the writes unambiguously.
     std::thread::sleep(std::time::Duration::from_secs(2));
     (0..100).for_each(|n| drop(all[1].run(&format!("SET key:{n} new"))));
     cluster.network().heal();
-    // The later one of the two, for each.
+    // The last write wins for each key.
     (0..100).for_each(|n| expect(&mut all, &format!("GET key:{n}"), &bulk("new")));
     expect(&mut all, "GET count", &bulk("300"));
 }

@@ -165,7 +165,7 @@ fn an_unprivileged_user_gets_io_uring_with_8_mib_memlock() {
     }
     let (_directory, binary, data) = unprivileged_install();
     let args = ["--cores", "4", "--log-segment-size", "1mb"];
-    // Again and again at once: the kernel gives locked memory back late.
+    // Restarts in quick succession, because the kernel releases locked memory with a delay.
     for round in 0..4 {
         let mut node = start(&binary, &data, &args, unprivileged_with_memlock(8 << 20));
         let mut connection = node.connect();

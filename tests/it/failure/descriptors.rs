@@ -25,12 +25,12 @@ fn connect(port: u16) -> TcpStream {
     stream
 }
 
-/// Idle connections. Returns once the node has accepted them, which it does in order.
+/// Opens `FLOOD_SIZE` idle connections. Returns once the node has accepted them, which it does in order.
 fn flood(port: u16) -> Vec<TcpStream> {
     quorate::rt::descriptors_max();
     let idle = (0..FLOOD_SIZE).map(|_| connect(port)).collect();
     let mut last = connect(port);
-    // Every listener ends a connection that ends.
+    // Every listener closes a connection on EOF.
     let _ = last.shutdown(std::net::Shutdown::Write);
     let _ = std::io::copy(&mut last, &mut std::io::sink());
     idle
@@ -101,7 +101,7 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
         .unwrap()
         .parse()
         .unwrap();
-    // A connection of the node's start may have left since.
+    // A connection made during startup may have closed since.
     assert!((lowered - 1..=lowered).contains(&connected), "{connected}");
     let written = expect_new_files(&mut first);
     drop(idle);
@@ -110,7 +110,7 @@ fn maxclients_is_capped_by_the_fd_limit_at_startup_and_in_config_set() {
     check_restarted(directory.path(), written);
 }
 
-/// A node that listens in every way.
+/// A node with every kind of listener.
 struct Listeners {
     node: Node,
     socket: String,
@@ -149,7 +149,7 @@ impl Listeners {
         }
     }
 
-    /// A crowd on each listener.
+    /// Floods each listener with idle connections.
     fn flood(&self) -> (Vec<Vec<TcpStream>>, Vec<UnixStream>) {
         let ports = [self.tls, self.http, self.node.port, self.peer];
         let idle = ports.map(flood).into();
@@ -211,7 +211,7 @@ fn http_subscribers_and_clients_leave_descriptors_for_health_probes() {
         assert_eq!(first_line(&stream), "HTTP/1.1 200 OK\r\n");
         stream
     };
-    // All connections but the probe's.
+    // Uses up all HTTP connections except one for the probe.
     let _subscribers: Vec<_> = (1..LIMIT / 8).map(subscribe).collect();
     let _idle = [listeners.tls, listeners.node.port].map(flood);
     assert!(listeners.is_live());
@@ -245,7 +245,7 @@ fn the_cluster_version_is_saved_once_there_are_descriptors() {
     eventually("version 3 is saved", || is_saved("3"));
 }
 
-/// As in a process whose other descriptors the node does not know of: `maxclients` is too high.
+/// Mimics a process with descriptors that the node does not know about, so `maxclients` is too high.
 #[test]
 fn no_listener_uses_the_reserve_of_a_lowered_limit() {
     let mut listeners = Listeners::start("auto", None);

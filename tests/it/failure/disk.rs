@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::{ARGS, check, check_restarted, is_root, set, set_until_refused};
 use crate::kit::{Node, Value, eventually, free_port, ok, run_to_exit, skip};
 
-/// Something mounted below a directory of the test.
+/// A file system mounted on a temporary directory.
 pub struct Mounted {
     mount_point: PathBuf,
     _directory: tempfile::TempDir,
-    /// What it lies on.
+    /// The file system that holds the loop device's image.
     backing: Option<Box<Mounted>>,
 }
 
@@ -27,7 +27,7 @@ fn path(mount_point: &Path) -> &str {
 }
 
 impl Mounted {
-    /// A file system in memory of so many KiB; none where that is not allowed.
+    /// Mounts a tmpfs of `kib` KiB. Returns `None` if mounting is not permitted.
     pub fn tmpfs(kib: usize) -> Option<Mounted> {
         let directory = tempfile::tempdir().expect("a directory");
         let mount_point = directory.path().to_path_buf();
@@ -46,7 +46,7 @@ impl Mounted {
         })
     }
 
-    /// A disk whose blocks come from a file system in memory that is smaller than it.
+    /// Mounts an ext4 loop device whose sparse image is on the smaller tmpfs `backing`.
     fn loop_device(kib: usize, backing: Mounted) -> Option<Mounted> {
         let image = backing.mount_point.join("image");
         let file = fs::File::create(&image).expect("an image");
@@ -65,7 +65,7 @@ impl Mounted {
         })
     }
 
-    /// Has a disk of [`Mounted::loop_device`] take no more writes, also where it took some before.
+    /// Makes all writes to a [`Mounted::loop_device`] fail, including overwrites.
     fn fail(&self) {
         let backing = &self
             .backing
@@ -83,7 +83,7 @@ impl Mounted {
     /// Resizes a tmpfs so that only `kib` are free. A node cannot react half-way, as it could to a growing file.
     pub fn fill(&self, kib: u64) {
         let mount_point = CString::new(path(&self.mount_point)).expect("a path");
-        // It fails if the node has written meanwhile.
+        // The remount fails if the node has written meanwhile.
         eventually("the tmpfs is resized", || {
             // SAFETY: all zeros is a valid `statvfs`, and both pointers outlive the call.
             let found = unsafe {
@@ -118,19 +118,19 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // At the latest when the last node on it is gone.
+        // Lazy unmount: completes when the last node that uses it exits.
         run("umount", &["-l", path(&self.mount_point)]);
     }
 }
 
-/// A node that wrote until its disk took no more, how many keys it acknowledged, and what
-/// it answers to writes since. It goes on reading.
+/// Writes until the disk is full and checks that reads still work. Returns the node, the number of acknowledged keys,
+/// and the error for further writes.
 fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
     let args = [&ARGS[..], &["--durability", durability]].concat();
     let mut node = Node::start(&disk.data(), &args);
     let mut connection = node.connect();
     let (mut count, mut write_error) = (0, String::new());
-    // A slow checkpoint can have a write refused, and then free space.
+    // A slow checkpoint can cause a write to be rejected, and then free space.
     eventually("a disk that stays full", || {
         let (written, refusal) = set_until_refused(&mut connection, 10_000);
         count = count.max(written);
@@ -138,7 +138,7 @@ fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
             panic!("{durability}: {count} writes of 8 KB, then {refusal:?}");
         };
         assert!(count > 100, "{durability}: only {count} writes: {refusal}");
-        // Where that one had begun, it is open whether it comes back.
+        // The outcome of a write that was already in flight is unknown.
         let is_expected = ["UNCERTAIN", "MISCONF"].map(|code| refusal.starts_with(code));
         assert!(is_expected.contains(&true), "{durability}: {refusal}");
         check(&mut connection, count);
@@ -172,7 +172,7 @@ fn a_full_disk_refuses_writes_and_loses_none() {
         check(&mut node.connect(), count);
         assert!(node.output().contains("No space left"), "{}", node.output());
         node.kill();
-        // Without room it says so; with room it has everything.
+        // Once there is space, a restart recovers every key.
         disk.remount("size=64m");
         check_restarted(&disk.data(), count);
     }
@@ -190,7 +190,7 @@ fn a_checkpoint_on_a_full_disk_fails_without_harm() {
     let mut connection = node.connect();
     let (count, refusal) = set_until_refused(&mut connection, 500);
     assert_eq!((count, refusal), (500, None));
-    // The log has a segment ahead; nothing is left for anybody else.
+    // The log has a preallocated segment; no other file can grow.
     disk.fill(0);
     let reply = connection.run("SAVE");
     assert!(matches!(reply, Value::Error(_)), "{reply:?}");
@@ -239,8 +239,7 @@ fn a_read_only_disk_is_reported() {
     check_restarted(&disk.data(), count);
 }
 
-/// A disk that has taken writes and takes none any more, while the file system believes in room: that is no
-/// full disk.
+/// Writes start to fail while the file system still reports free space. This must not be treated as a full disk.
 #[test]
 fn a_disk_failure_is_reported_and_stops_acknowledgements() {
     if !is_root("a_disk_failure_is_reported_and_stops_acknowledgements") {
@@ -260,7 +259,7 @@ fn a_disk_failure_is_reported_and_stops_acknowledgements() {
             assert_eq!(set(&mut connection, number), ok(), "{durability}");
         }
         disk.fail();
-        // At `low` it is seen within a second.
+        // At durability `low`, the failure is detected within a second.
         let mut numbers = 100..10_000;
         let refused = numbers.find_map(|number| {
             std::thread::sleep(Duration::from_millis(5));

@@ -17,7 +17,7 @@ fn start_after(prepare: &str, directory: &Path, args: &[&str]) -> Node {
         "#!/bin/sh\nexec unshare --mount sh -c '{script}' '{}' \"$@\"\n",
         program().display()
     );
-    // By another process: a child that another test forks meanwhile would keep the file open for writing.
+    // Written by a subprocess: otherwise a child forked by a concurrent test could keep the file open for writing.
     let write = "printf %s \"$1\" >\"$0\" && chmod +x \"$0\"";
     let mut shell = Command::new("sh");
     let written = shell.args(["-c", write]).arg(&wrapper).arg(text).status();

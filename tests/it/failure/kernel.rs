@@ -1,4 +1,4 @@
-//! What a kernel may refuse: privileges and descriptors.
+//! Missing permissions and file descriptors at startup.
 
 use std::fs;
 use std::io;
@@ -22,7 +22,7 @@ pub fn start(
     Node::start_prepared(program, data, args, prepare)
 }
 
-/// Has the child lower a limit of its own. Soft and hard alike.
+/// Sets both the soft and the hard limit of `resource` in the child.
 pub fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: u64) {
     let limit = libc::rlimit {
         rlim_cur: value,
@@ -37,14 +37,14 @@ pub fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, value: 
     }
 }
 
-/// The binary, and a directory, that an unprivileged user can use.
+/// Creates a copy of the binary and a data directory that the user `nobody` can use.
 pub fn unprivileged_install() -> (tempfile::TempDir, PathBuf, PathBuf) {
     let directory = tempfile::tempdir().expect("a directory");
     let open = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
     open(directory.path()).expect("an open directory");
     let binary = directory.path().join("quorate");
-    // By another process: a child that a test beside this one forks meanwhile would inherit a
-    // descriptor that writes to the copy, and it could not be started.
+    // Copied by a subprocess: otherwise a child forked by a concurrent test could inherit the write descriptor, and
+    // exec would fail with `ETXTBSY`.
     let copied = Command::new("cp").arg(program()).arg(&binary).status();
     assert!(
         copied.is_ok_and(|status| status.success()),

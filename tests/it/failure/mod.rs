@@ -1,5 +1,5 @@
-//! What goes wrong around a node: each time a message that says what to do, no panic, and nothing
-//! that was acknowledged is lost.
+//! Failures in a node's environment. Each must produce an actionable message, no panic, and no loss of acknowledged
+//! writes.
 
 mod backend;
 mod descriptors;
@@ -22,7 +22,7 @@ use crate::kit::{Connection, Node, Value, bulk, ok};
 /// One core, and small files so that disks fill soon.
 const ARGS: [&str; 4] = ["--cores", "1", "--log-segment-size", "1mb"];
 
-/// Whether the test may mount, change users and the like; says so where it may not.
+/// Whether the process is root, as needed to mount or switch users. Reports the test as skipped otherwise.
 pub fn is_root(test: &str) -> bool {
     // SAFETY: geteuid only reads.
     let root = unsafe { libc::geteuid() } == 0;
@@ -36,7 +36,7 @@ fn set(connection: &mut Connection, number: usize) -> Value {
     connection.run(&format!("SET key:{number} value:{number}"))
 }
 
-/// Sets keys until the node refuses, at most `count`: how many were acknowledged, and the refusal.
+/// Sets up to `count` keys until a write fails. Returns the number acknowledged and the error reply.
 fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Option<Value>) {
     let value = "x".repeat(8000);
     for number in 0..count {
@@ -48,7 +48,7 @@ fn set_until_refused(connection: &mut Connection, count: usize) -> (usize, Optio
     (count, None)
 }
 
-/// Checks that the first `count` keys are there.
+/// Checks the values of the first `count` keys.
 fn check(connection: &mut Connection, count: usize) {
     for number in 0..count {
         let value = connection.run(&format!("GETRANGE key:{number} 0 {}", 6 + digits(number)));
@@ -65,7 +65,7 @@ fn digits(number: usize) -> usize {
     number.to_string().len()
 }
 
-/// A node on `directory` that has nothing to complain about serves the first `count` keys.
+/// Restarts a node on `directory`, and checks that it has the first `count` keys and accepts writes.
 fn check_restarted(directory: &Path, count: usize) {
     let mut node = Node::start(directory, &ARGS);
     let mut connection = node.connect();

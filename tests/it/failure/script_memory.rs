@@ -1,4 +1,4 @@
-//! A script that needs more memory than a member has fails alike on all of them, and ends none.
+//! A script that needs more memory than one member has fails identically on all members, and crashes none.
 
 use super::ARGS;
 use super::kernel::{limit, start};
@@ -75,7 +75,7 @@ fn scripts_and_functions_stop_within_the_address_space_and_replay_identically() 
     let mut node = limited();
     assert_eq!(node.connect().run("MGET precious steps"), state);
     node.kill();
-    // With more room the limit rises, but not for what is in the log.
+    // With more memory the limit rises, but logged scripts replay under the old limit.
     let mut node = Node::start(directory.path(), &ARGS);
     let mut client = node.connect();
     assert_eq!(client.run("MGET precious steps"), state);

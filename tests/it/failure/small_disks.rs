@@ -93,7 +93,7 @@ fn a_fjall_log_recovers_from_a_full_disk() {
     node.stop();
 }
 
-/// The log has no room for another record, not even that of the new leader, and there is no checkpoint.
+/// The log has no space for another record, not even the new leader's, and there is no checkpoint.
 #[test]
 fn a_restart_frees_a_disk_that_is_full_of_log() {
     let Some(disk) = Mounted::tmpfs(64 * KIB) else {
@@ -157,7 +157,7 @@ fn a_cluster_of_fjall_logs_on_small_disks_serves_with_a_follower_down() {
     serves_with_a_follower_down("fjall", 256 * KIB, 1024 * KIB);
 }
 
-/// Every log waits for space, and every Raft core for its log, to save a vote.
+/// Every log waits for space, and every Raft core waits for its log before it can save a vote.
 #[test]
 fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
     let Some((disks, mut cluster)) = cluster_on(64 * KIB, &["--log-segment-size", "1mb"]) else {
@@ -167,7 +167,7 @@ fn a_cluster_whose_disks_are_all_full_of_log_frees_them() {
     let mut connection = cluster.connect(leader);
     overwrite(&mut connection, 1, 100 * KIB, 70);
     cluster.wait_for_all(3);
-    // Larger than a segment, so that no preallocated space takes it.
+    // Larger than a segment, so it does not fit in preallocated space.
     let large = "x".repeat(1100 * KIB);
     eventually("the disks are full", || {
         disks.iter().for_each(|disk| disk.fill(0));

@@ -1,4 +1,4 @@
-//! Starts that must be refused.
+//! Conditions under which the server must refuse to start.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use super::{ARGS, check, set};
 use crate::kit::{Node, free_port, ok, run_to_exit};
 
-/// Runs the binary with these arguments, which must end it with status 1 and this in its output.
+/// Runs the binary with `args`, and checks that it exits with status 1 and prints all of `expected`.
 fn expect_start_error(args: &[&str], expected: &[&str]) {
     let directory = tempfile::tempdir().expect("a directory");
     let exit = run_to_exit(directory.path(), free_port(), args);
@@ -108,7 +108,7 @@ fn two_nodes_cannot_share_a_directory() {
 
 #[test]
 fn a_non_local_bind_address_is_reported() {
-    // Of the block that is kept for documentation.
+    // An address from the range reserved for documentation.
     expect_start_error(&["--bind", "192.0.2.1"], &["192.0.2.1"]);
 }
 

@@ -12,7 +12,7 @@ const BLOCK_BYTES: usize = 4096;
 
 /// An ext4 file system whose free blocks cannot be written while it is broken. Metadata and existing files can.
 ///
-/// Its image lies on a tmpfs, with holes where the free blocks are. A full tmpfs fails a write to a hole.
+/// The image is on a tmpfs, with holes where the free blocks are. A full tmpfs fails a write to a hole.
 struct FlakyDisk(Mounted);
 
 impl FlakyDisk {
@@ -84,7 +84,7 @@ impl Drop for FlakyDisk {
     }
 }
 
-/// `fail` makes a write fail. What is acknowledged after the restart must survive a reboot.
+/// `fail` makes a write fail. Writes acknowledged after the restart must survive a reboot.
 fn survives_a_reboot(backend: &str, fail: impl FnOnce(&mut Node)) {
     let Some(disk) = FlakyDisk::mount() else {
         return;

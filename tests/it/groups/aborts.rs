@@ -110,7 +110,7 @@ fn an_aborted_first_split_leaves_one_group_and_can_be_retried() {
     let events = keyless_events(&http);
     let names: Vec<&str> = events.iter().map(|(_, name)| &name[..]).collect();
     assert_eq!(names, ["split:8192", "split-aborted:8192"]);
-    // From the log, and then from a checkpoint.
+    // Restarts from the log, then from a checkpoint.
     for _ in 0..2 {
         (0..2).for_each(|node| cluster.kill(node));
         cluster.start(0, &with_feed);
@@ -175,7 +175,7 @@ fn a_split_that_is_decided_cannot_be_aborted() {
     expect(&mut cluster.connect(0), &[("SET a 1", "OK")]);
     add_doomed_learner(&mut cluster, 1, "slots-given");
     let _asking = start_split(&mut cluster, 0, 1..2, 8192);
-    // Which one depends on whether the learner has been removed yet.
+    // The error depends on whether the learner has been removed yet.
     let refusal = format_reply(&cluster.try_run(0, "RAFT SPLIT ABORT").unwrap());
     assert!(
         refusal.starts_with(NO_SPLIT) || refusal.contains("has its slots"),

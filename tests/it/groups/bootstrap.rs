@@ -46,7 +46,7 @@ fn nine_nodes_form_three_groups_that_fail_one_at_a_time() {
         );
     }
 
-    // A group that is down gets changes of the catalog when it is back. A node without data returns to its group.
+    // A group that was down receives the catalog changes it missed. A wiped node rejoins its group.
     let peers = cluster.peers(9);
     let start = |cluster: &mut Cluster, node: usize| {
         cluster.start(

@@ -3,7 +3,7 @@
 use super::{HIGH, LOW, bootstrap_groups, expect, nodes_of};
 use crate::kit::{Cluster, Connection, Value, eventually, format_reply, ok};
 
-/// Two groups of two nodes, and a connection to a follower of each.
+/// Starts two groups of two nodes. Returns the cluster and one follower of each group.
 fn two_groups() -> (Cluster, [usize; 2]) {
     let mut cluster = Cluster::on_loopback(4, 1, &[]).with_cores(&[1, 4, 2, 3]);
     bootstrap_groups(&mut cluster, 2, |_| "one".into());
@@ -147,7 +147,7 @@ fn all_groups_share_the_catalog_and_channels() {
     for (round, node) in followers.into_iter().enumerate() {
         let (mut local, mut other) = (cluster.connect(node), cluster.connect(followers[1 - round]));
         expect(&mut local, &[("SET a high", "OK"), ("SET b low", "OK")]);
-        // Cluster clients send it to every group.
+        // Cluster clients send `FUNCTION LOAD` to every group.
         for connection in [&mut local, &mut other] {
             assert_eq!(call(connection, &["FUNCTION", "LOAD", LIBRARY]), "lib");
             expect(
@@ -172,7 +172,7 @@ fn all_groups_share_the_catalog_and_channels() {
             format!("EVALSHA_RO {sha} 1 b"),
         );
         expect(&mut other, &[(&on_a, "a"), (&on_b, "b")]);
-        // A script that `EVAL` has brought is found through the same node in any group.
+        // A script cached by `EVAL` can be run in any group through the same node.
         for (first, second) in [("a", "b"), ("b", "a")] {
             expect(&mut local, &[("SCRIPT FLUSH", "OK")]);
             expect(&mut other, &[(&on_a, "-NOSCRIPT"), (&on_b, "-NOSCRIPT")]);

@@ -15,7 +15,7 @@ use crate::kit::{
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
 const SUPERSEDED: &str = "without this node, which has the data of epoch";
 
-/// Kills a node once a restart would find all that was written so far, and the groups that it knows.
+/// Stops a node after it has persisted all writes so far and its map of the groups.
 fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.try_run(node, "SET b 1"), Some(ok()));
     assert_eq!(cluster.try_run(node, "SAVE"), Some(ok()));
@@ -23,7 +23,7 @@ fn checkpoint_and_stop(cluster: &mut Cluster, node: usize) {
     await_reply(cluster, 0, "GET b", "1");
 }
 
-/// Waits until `node` has given up on another group, and so claims its addresses.
+/// Waits until `node` considers another group failed, and so claims its addresses.
 fn await_failure(cluster: &Cluster, node: usize) {
     eventually("a failed group", || {
         format_reply(&cluster.try_run(node, "CLUSTER INFO").unwrap()).contains("cluster_state:fail")
@@ -214,7 +214,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
     );
     expect_exit(&status(&cluster, 2), 4, &["group 8192: no member answers"]);
 
-    // It replays its split, of which the recovered log knows nothing.
+    // Node 4 replays its split, which the recovered log does not contain.
     cluster.start(4, &[]);
     await_log(&cluster, 2, "group 4096 has the slots from 4096 on");
     await_reply(&cluster, 2, "GET c", "new");
@@ -233,7 +233,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
 #[test]
 fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     let mut cluster = with_a_missed_split();
-    // The checkpoint persists its map of the groups.
+    // The checkpoint persists node 3's map of the groups.
     assert_eq!(cluster.try_run(3, "SAVE"), Some(ok()));
     destroy(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
@@ -245,7 +245,7 @@ fn a_missed_split_is_learned_from_a_third_group_and_is_not_split_again() {
     cluster.start(2, &[]);
     cluster.start(0, &["--join", &cluster.address(2), "--join-as", "learner"]);
     await_reply(&cluster, 0, "GET b", "1");
-    // Either would take the key `c` from its owner.
+    // Either split would take the key `c` from its owner.
     let splits = ["SLOT 4096 FORCE", "SLOT 6000 FORCE"]
         .map(|options| split_command(&cluster, 0..1, options));
     for line in &splits {
@@ -291,7 +291,7 @@ fn a_group_that_only_the_operator_knows_of_needs_force_to_split_and_gets_its_slo
     cluster.start(1, &[]);
     cluster.start(0, &["--join", &cluster.address(1), "--join-as", "learner"]);
     await_reply(&cluster, 0, "GET a", "old");
-    // From the log, and then from a checkpoint.
+    // Checked before and after a restart from a checkpoint.
     for _ in 0..2 {
         let split = split_command(&cluster, 0..1, "SLOT 8192");
         await_reply(&cluster, 0, &split, "-ERR group 8192 has been missing");
@@ -421,7 +421,7 @@ fn a_recovered_node_that_missed_the_first_split_finds_the_new_group() {
     );
     cluster.start(3, &[]);
     await_reply(&cluster, 2, "GET a", "new");
-    // Its first questions get no answer, and without a quorum it does not replay its log.
+    // Node 4's first queries get no response, and without a quorum it does not replay its log.
     cluster.stop(2);
     cluster.start(4, &[]);
     await_log(&cluster, 4, "no leader");

@@ -74,7 +74,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
     });
 }
 
-/// Starts all nodes of `cluster` as `groups` groups, with `zone_of` each node.
+/// Starts all nodes of `cluster` as `groups` groups. `zone_of` gives each node's zone.
 fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize) -> String) {
     let (peers, count) = (cluster.peers(cluster.count()), groups.to_string());
     for node in 0..cluster.count() {
@@ -94,7 +94,7 @@ fn bootstrap_groups(cluster: &mut Cluster, groups: usize, zone_of: impl Fn(usize
     await_groups(cluster, groups);
 }
 
-/// The nodes of the group that begins at `slot`.
+/// The running nodes of the group whose first slot is `slot`.
 fn nodes_of(cluster: &Cluster, slot: u16) -> Vec<usize> {
     let running = (0..cluster.count()).filter(|node| cluster.is_running(*node));
     running
@@ -109,7 +109,7 @@ fn dbsize(cluster: &Cluster, node: usize) -> i64 {
         .map_or(-1, Value::int)
 }
 
-/// Gives the slots of node 0's group from `slot` on to `nodes`, which join it first.
+/// Adds `nodes` to node 0's group, then splits them off with the slots from `slot` on.
 pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16) {
     let groups = cluster.info(0, "cluster", "cluster_groups");
     add_learners(cluster, nodes.clone());
@@ -118,7 +118,7 @@ pub fn split_off(cluster: &mut Cluster, nodes: std::ops::Range<usize>, slot: u16
     await_groups(cluster, groups.parse::<usize>().unwrap() + 1);
 }
 
-/// Repeats a command until its reply starts as `expected`.
+/// Repeats a command until its reply starts with `expected`.
 #[track_caller]
 pub fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &str) {
     let started = Instant::now();
@@ -141,7 +141,7 @@ fn await_log(cluster: &Cluster, node: usize, text: &str) {
     eventually(text, || cluster.output(node).contains(text));
 }
 
-/// Runs a tool beside the nodes.
+/// Runs a tool in node 0's network namespace.
 pub fn tool(cluster: &Cluster, program: &Path, args: &[&str]) -> NodeExit {
     let mut command = Command::new(program);
     cluster.set_namespace(0, command.args(args));

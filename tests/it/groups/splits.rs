@@ -25,7 +25,7 @@ struct Load {
     is_over: AtomicBool,
 }
 
-/// Ends the load also when the test fails.
+/// Stops the load when dropped, even if the test panics.
 struct StopGuard<'l>(&'l Load);
 
 impl Drop for StopGuard<'_> {
@@ -282,7 +282,7 @@ fn a_split_is_refused_with_its_reason_until_it_is_safe() {
     );
     cluster.resume(1);
 
-    // What is under way at the split: a transaction's watched key, blocked clients, and cached reads.
+    // In flight during the split: a watched key, blocked clients, and cached reads.
     let [mut watching, mut low, mut high, mut caching] = [(); 4].map(|()| cluster.connect(0));
     expect(&mut watching, &[("WATCH a", "OK")]);
     expect(
@@ -359,7 +359,7 @@ fn two_groups_hold_more_than_one_node_can() {
             break;
         }
     }
-    // That may have been a passing peak. This limit is below the group's values alone.
+    // That OOM may have been a transient peak. The group's values alone exceed the new limit.
     let mut other = cluster.connect(1);
     expect(&mut other, &[("CONFIG SET maxmemory 20mb", "OK")]);
     eventually("a full group", || {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::{HIGH, LOW, add_learners, await_groups, expect, split_command};
 use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Value, command, ok};
 
-/// Keys in each half of the slots: enough for a kill to come during the drop.
+/// Keys in each half of the slots: enough for a kill to interrupt the drop.
 const KEYS: i64 = 30_000;
 
 /// Writes `count` keys to each half of the slots, spread over the shards.
@@ -28,7 +28,7 @@ fn fill(cluster: &Cluster, count: i64) {
     }
 }
 
-/// The first reply to `DBSIZE` that is a number and is accepted.
+/// Polls `DBSIZE` until it returns a number that satisfies `accepts`.
 fn await_size(cluster: &Cluster, node: usize, accepts: impl Fn(i64) -> bool) -> i64 {
     cluster.await_some(&format!("the size of node {node}"), |cluster| match cluster
         .try_run(node, "DBSIZE")?

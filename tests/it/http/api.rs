@@ -1,4 +1,4 @@
-//! Keys, commands and messages.
+//! The HTTP API for keys, commands and pub/sub.
 
 use std::io::BufRead;
 
@@ -30,7 +30,7 @@ fn keys_support_get_head_put_and_delete() {
         .request("GET /v1/keys/a/b%2Fc%FF");
     assert_eq!(typed.header("content-type"), "image/png");
 
-    // On another database, for a while.
+    // In another database, with a TTL.
     assert_eq!(
         client
             .request_with_body("PUT /v1/keys/t?db=3&ttl=100&durability=high", b"x")
@@ -100,7 +100,7 @@ fn a_failed_precondition_changes_nothing() {
     assert_eq!(seen.request_with_body("PUT /v1/keys/a", b"4").status, 412);
     assert_eq!(seen.request("DELETE /v1/keys/a").status, 412);
     assert_eq!(again.request("GET /v1/keys/a").text(), "3");
-    // The same number, whoever asks.
+    // The ETag is the key version that RESP clients see.
     let version = server.client().run("OBJECT VERSION a").int();
     assert_eq!(written.header("etag"), format!("\"{version}\""));
     let latest = client.with_header("If-Match", written.header("etag"));
@@ -109,7 +109,7 @@ fn a_failed_precondition_changes_nothing() {
     assert_eq!(any.request_with_body("PUT /v1/keys/a", b"5").status, 412);
 }
 
-/// Counting by reading and writing loses nothing where each says what it has read.
+/// Concurrent read-modify-write with `If-Match` loses no increment.
 #[test]
 fn conditional_puts_lose_no_concurrent_updates() {
     let (_server, client) = start(&[]);
@@ -171,7 +171,7 @@ fn the_command_route_runs_commands_pipelines_and_transactions() {
         let broken = post("?atomic=true", r#"[["SET","a","9"],["NOSUCH"]]"#);
         assert_eq!((broken.0, broken.1["code"].clone()), (400, json!("ERR")));
         assert_eq!(server.client().run("GET a"), bulk("2"));
-        // Another request has nothing of this one's state.
+        // Session state does not carry over to the next request.
         assert_eq!(
             post("", r#"[["SELECT",5],["SET","b","1"],["MULTI"]]"#).0,
             200

@@ -1,4 +1,4 @@
-//! Who is answered, and what he may.
+//! Origin checks, authentication and ACLs over HTTP.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +22,7 @@ fn cross_origin_requests_are_forbidden() {
         client.with_header("Origin", "null"),
         client.with_header("Sec-Fetch-Site", "cross-site"),
         client.with_header("Sec-Fetch-Site", "same-site"),
-        // Its own name leads to this machine.
+        // DNS rebinding: the page's host name resolves to this machine.
         client.with_header("Host", "evil.example"),
     ];
     for page in &pages {
@@ -72,7 +72,7 @@ fn acl_rules_apply_to_http_requests() {
     assert_eq!(wire.run(rule), ok());
     let token = client.with_header("Authorization", "Bearer of-the-app");
     for app in [&token, &basic(&client, "app", "of-the-app")] {
-        // With its version and all, though the user may not ask for that by itself.
+        // The response has an ETag, although the user may not run `OBJECT VERSION`.
         let read = app.request("GET /v1/keys/app:1");
         assert_eq!((read.status, read.text()), (200, "one".into()));
         let writer = app.with_header("If-Match", read.header("etag"));
@@ -94,7 +94,7 @@ fn acl_rules_apply_to_http_requests() {
                 "{line}"
             );
         }
-        // Whether it is there is not his to know either.
+        // The status must not reveal whether a forbidden key exists.
         assert_eq!(
             app.with_header("If-Match", "*")
                 .request("DELETE /v1/keys/other:2")
@@ -119,7 +119,7 @@ fn acl_rules_apply_to_http_requests() {
         assert_eq!(app.request("GET /metrics").status, 403);
         assert_eq!(app.request("GET /v1/subscribe?channel=other").status, 403);
     }
-    // Nor does a script in a transaction see more than its user.
+    // Scripts run with the user's permissions, also in a transaction.
     let rule = "ACL SETUSER scripts on >of-scripts ~app:* -@all +eval +get";
     assert_eq!(wire.run(rule), ok());
     let script = r#"[["EVAL","return redis.call('GET', KEYS[1] or 'other:1')",0]]"#;
@@ -142,7 +142,7 @@ fn acl_rules_apply_to_http_requests() {
         assert!(response.header("www-authenticate").starts_with("Basic "));
     }
 
-    // With a password for everybody, this machine needs one as well.
+    // With `requirepass`, local clients must authenticate too.
     assert_eq!(wire.run("CONFIG SET requirepass all"), ok());
     for line in [
         "GET /v1/keys/app:1",
@@ -203,7 +203,7 @@ fn remote_clients_need_a_user_with_a_password() {
     assert_eq!(wire.run("SET a 1"), ok());
     assert_eq!(wire.run("ACL SETUSER app on >pass ~* +@all"), ok());
     assert_eq!(wire.run("ACL SETUSER open on nopass ~* +@all"), ok());
-    // A proxy on this machine says for whom it asks.
+    // A request forwarded by a local proxy counts as remote.
     let remote = client.with_header("X-Forwarded-For", "10.1.2.3");
     assert_eq!(remote.request("GET /v1/keys/a").status, 401);
     assert_eq!(

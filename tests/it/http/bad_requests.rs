@@ -1,4 +1,4 @@
-//! What is no request, or comes slowly, or is too much.
+//! Malformed, slow and oversized HTTP requests.
 
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quorate::rt::descriptors_max;
 use super::{HttpResponse, start};
 use crate::kit::{SeededRng, eventually, ok, seed_from_env};
 
-/// Requests with something changed in them: each is answered with a client's error or well, and the node goes on.
+/// Randomly mutated requests never get a 5xx status, and the node keeps serving.
 #[test]
 fn mutated_requests_cause_no_server_error() {
     let (server, client) = start(&[]);
@@ -40,7 +40,7 @@ fn mutated_requests_cause_no_server_error() {
         stream
             .set_read_timeout(Some(Duration::from_secs(20)))
             .unwrap();
-        // It may end the connection at any byte.
+        // The server may close the connection at any byte.
         let _ = stream
             .write_all(&bytes)
             .and_then(|()| stream.shutdown(std::net::Shutdown::Write));
@@ -62,7 +62,7 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     let _ = stream.write_all(long.as_bytes());
     let response = HttpResponse::read(&mut std::io::BufReader::new(stream));
     assert!(response.is_none_or(|response| (400..500).contains(&response.status)));
-    // A body is refused by what it says it is, before it comes.
+    // A body is rejected by its `Content-Length`, before it arrives.
     let mut stream = client.connect();
     let head = "PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n";
     stream.write_all(head.as_bytes()).unwrap();
@@ -77,7 +77,7 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     let many = format!("[{}[\"PING\"]]", "[\"PING\"],".repeat(10_000));
     assert_eq!(client.command("", &many).status, 400);
 
-    // More than may be connected: those that say nothing make room.
+    // Beyond the connection limit, idle connections are evicted.
     let count = 1024.min(descriptors_max() / 4) + 100;
     let half_open: Vec<_> = (0..count)
         .map(|_| {
@@ -89,7 +89,7 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     assert_eq!(client.probe("/readyz").status, 200);
     drop(half_open);
 
-    // Who leaves while his command waits is forgotten.
+    // Disconnecting cancels a blocked command.
     let waiting = client.with_header("Content-Type", "application/json");
     let stream = waiting.send("POST /v1/command", br#"["BLPOP","queue",0]"#);
     let mut wire = server.client();
@@ -102,7 +102,7 @@ fn oversized_requests_are_rejected_and_idle_connections_evicted() {
     eventually("nobody waits", || blocked(&mut wire, "0"));
 }
 
-/// Clients that ask for much and do not read it take the memory that is set apart for them, and no more.
+/// Large responses that clients do not read stay within their memory budget.
 #[test]
 fn unread_responses_use_bounded_memory() {
     let (server, client) = start(&[]);

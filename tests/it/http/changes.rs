@@ -1,4 +1,4 @@
-//! The change feed, as a program without a Redis client follows it.
+//! The change feed over HTTP.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Client, HttpResponse, start};
 use crate::kit::ok;
 
-/// The events of an answer that does not end: what each is called, its id, and what it says.
+/// A stream of server-sent events. Each has a name, an id and JSON data.
 pub struct Events(BufReader<TcpStream>);
 
 impl Events {
@@ -34,7 +34,7 @@ impl Events {
         }
     }
 
-    /// Changes of keys, as far as one that is called `last`, with the index of each.
+    /// Reads changes, each with its log index, up to and including a change of the key `last`.
     fn read_until(&mut self, last: &str) -> Vec<(u64, Value)> {
         let mut changes = Vec::new();
         loop {
@@ -70,7 +70,7 @@ fn the_feed_streams_changes_and_resumes_after_a_kill() {
     ];
     assert_eq!(changes, expected.iter().collect::<Vec<_>>());
 
-    // As a browser comes back, which says what it saw last.
+    // Reconnects as a browser does, with `Last-Event-ID`.
     server.kill();
     server.launch();
     let seen = received[1].0.to_string();
@@ -83,7 +83,7 @@ fn the_feed_streams_changes_and_resumes_after_a_kill() {
     assert_eq!(Events::open(&client, &from).read_until("last"), received);
 }
 
-/// He hears of keys that he may use, as long as he is a user, and only where he may list them.
+/// The feed requires `SCAN` permission, shows only keys that the user may access, and ends when the user is disabled.
 #[test]
 fn the_feed_enforces_acls() {
     let (server, client) = start(&["--change-feed-size", "1mb"]);
@@ -109,7 +109,7 @@ fn the_feed_enforces_acls() {
     let keys: Vec<&Value> = received.iter().map(|(_, change)| &change["key"]).collect();
     assert_eq!(keys, ["own:a", "own:b"]);
     wire.run("ACL SETUSER ada off");
-    // Until the thread has heard of it.
+    // The HTTP thread sees the ACL change asynchronously.
     crate::kit::eventually("he hears no more", || {
         wire.run("SET own:c 1");
         let mut line = String::new();

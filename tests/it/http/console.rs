@@ -1,4 +1,4 @@
-//! The console in a browser. It takes Debian's Chromium, which `scripts/install --long` installs.
+//! The web console. The browser test needs Debian's Chromium, which `scripts/install --long` installs.
 
 use std::path::Path;
 

@@ -7,7 +7,7 @@ use super::{Client, HttpResponse};
 use crate::clients::split::{await_groups, split};
 use crate::kit::{Cluster, command, eventually, free_port, ok};
 
-/// What is added to log indexes in the feed of the new group.
+/// The offset added to log indexes in the new group's feed.
 const NEW_GROUP_OFFSET: u64 = 8192 * 10u64.pow(15);
 
 /// A node and its learner.
@@ -197,7 +197,8 @@ fn each_group_has_a_change_feed_that_shows_the_split() {
         in_new = expect(&mut new, "set", Some("foo"));
     }
 
-    // The new group's node as it runs, after a replay of the split, and from a checkpoint.
+    // Checks the new group's node three times: still running, after replaying the split, and restarted from a
+    // checkpoint.
     for round in 0..3 {
         if round == 2 {
             assert_eq!(pair.cluster.try_run(1, "SAVE"), Some(ok()));

@@ -1,4 +1,4 @@
-//! What load balancers and Kubernetes are told, and where the leader is.
+//! Health, readiness and leader probes for load balancers and Kubernetes.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::kit::{Cluster, bulk, eventually, free_port, ok};
 
 #[test]
 fn a_standalone_node_is_ready() {
-    // The probe's own commands are disabled for clients.
+    // The probe must work even if the commands it uses are disabled for clients.
     let renames = ["config", "dbsize"].map(|name| ["--rename-command", name, ""]);
     let (_server, client) = start(renames.as_flattened());
     for path in [

@@ -1,4 +1,4 @@
-//! `/metrics`, as Prometheus and the dashboards of Redis read it.
+//! `/metrics`, as read by Prometheus and Redis dashboards.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use super::start;
 use crate::kit::ok;
 
-/// What `redis_exporter`'s own board, mixin and alerts read.
+/// The metrics that `redis_exporter`'s dashboard, mixin and alerts use.
 const REDIS_METRICS: &str = "redis_up redis_uptime_in_seconds redis_connected_clients redis_blocked_clients \
     redis_connected_slaves redis_memory_used_bytes redis_memory_used_rss_bytes redis_memory_max_bytes \
     redis_memory_fragmentation_ratio redis_total_system_memory_bytes redis_keyspace_hits_total \
@@ -16,7 +16,7 @@ const REDIS_METRICS: &str = "redis_up redis_uptime_in_seconds redis_connected_cl
     redis_db_keys_expiring{db=\"db0\"} redis_cluster_state redis_cluster_slots_fail redis_cluster_slots_pfail \
     redis_instance_info{role=\"master\"";
 
-/// By etcd's stems.
+/// Named after etcd's metrics; listed without the `quorate_raft_` prefix.
 const RAFT_METRICS: &str = "has_leader leader_changes_seen_total proposals_committed_total proposals_applied_total \
     proposals_pending proposals_failed_total log_fsync_duration_seconds_bucket{le=";
 
@@ -86,7 +86,7 @@ fn metrics_have_the_names_that_dashboards_use() {
         .unwrap();
     let output = promtool.wait_with_output().unwrap();
     let report = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
-    // Names that the exporter gives, and that its boards read, are not all as Prometheus likes them.
+    // Some `redis_exporter` names fail promtool's lint, but dashboards depend on them.
     let complaints: Vec<&str> = report
         .lines()
         .filter(|line| !line.starts_with("redis_"))

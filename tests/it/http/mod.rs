@@ -1,4 +1,4 @@
-//! The HTTP side, as programs, monitors and browsers meet it.
+//! The HTTP interface, as used by programs, monitoring systems and browsers.
 
 mod api;
 mod auth;
@@ -20,7 +20,7 @@ pub use changes::Events;
 
 use crate::kit::{NodeEndpoint, Server, TEST_TIMEOUT, free_port};
 
-/// A server that speaks HTTP besides, and where.
+/// Starts a server with HTTP enabled, and returns a client for it.
 pub fn start(args: &[&str]) -> (Server, Client) {
     let port = free_port();
     let text = port.to_string();
@@ -29,17 +29,16 @@ pub fn start(args: &[&str]) -> (Server, Client) {
     (Server::start(1, &all), Client::at(port))
 }
 
-/// Makes requests, each by a connection of its own.
+/// An HTTP client that opens a new connection for each request.
 #[derive(Clone)]
 pub struct Client {
     pub port: u16,
-    /// Beside this node, where that is elsewhere.
+    /// Set if connections must be made from a node's network namespace.
     endpoint: Option<NodeEndpoint>,
     /// Sent with every request.
     headers: Vec<(String, String)>,
 }
 
-/// What came back.
 #[derive(Debug)]
 pub struct HttpResponse {
     pub status: u16,
@@ -64,7 +63,7 @@ impl Client {
         }
     }
 
-    /// The same that sends this with each request.
+    /// Returns a copy of this client that adds the header to each request.
     pub fn with_header(&self, name: &str, value: &str) -> Client {
         let mut client = self.clone();
         client.headers.push((name.into(), value.into()));
@@ -81,7 +80,7 @@ impl Client {
         stream
     }
 
-    /// Sends a request, whose line is a method and a path, and answers where its response comes.
+    /// Sends a request; `line` is the method and path. Returns the stream to read the response from.
     pub fn send(&self, line: &str, body: &[u8]) -> BufReader<TcpStream> {
         let mut stream = self.connect();
         let mut head = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
@@ -97,7 +96,7 @@ impl Client {
         stream
             .write_all((head + "\r\n").as_bytes())
             .expect("the node reads");
-        // It may have answered already, and not want the rest.
+        // The server may have responded and closed without reading the body.
         let _ = stream.write_all(body);
         BufReader::new(stream)
     }
@@ -106,7 +105,7 @@ impl Client {
         self.request_with_body(line, b"")
     }
 
-    /// Asks a readiness route, and again if a busy machine has let its probe time out.
+    /// Requests a readiness route, and retries if the probe times out on a busy machine.
     pub fn probe(&self, path: &str) -> HttpResponse {
         let mut responses = (0..30).map(|_| self.request(&format!("GET {path}")));
         let response =
@@ -118,7 +117,7 @@ impl Client {
         HttpResponse::read(&mut self.send(line, body)).expect("an answer")
     }
 
-    /// Has commands carried out.
+    /// Posts `body` to `/v1/command`.
     pub fn command(&self, path: &str, body: &str) -> HttpResponse {
         let client = self.with_header("Content-Type", "application/json");
         client.request_with_body(&format!("POST /v1/command{path}"), body.as_bytes())
@@ -126,7 +125,7 @@ impl Client {
 }
 
 impl HttpResponse {
-    /// The head; the body is left.
+    /// Reads the status line and headers, but not the body.
     pub fn head(from: &mut impl BufRead) -> Option<HttpResponse> {
         let mut line = String::new();
         from.read_line(&mut line).ok()?;

@@ -1,4 +1,4 @@
-//! Every number that HTTP reads or writes keeps its digits, or is refused.
+//! Numbers in HTTP requests and responses keep their full precision, or are rejected.
 
 use super::start;
 use crate::kit::{bulk, ok};

@@ -1,4 +1,4 @@
-//! Certificates of a test's own, in files, and a connection that is encrypted by them.
+//! Generates certificate files for a test, and connects with TLS.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::TEST_TIMEOUT;
 
-/// An authority with what it signed: `ca.pem`, and `server` and `client`, each with `.pem` and `.key`.
+/// A CA (`ca.pem`) and the certificates that it signed: `server` and `client`, each with `.pem` and `.key`.
 pub struct Certificates {
     folder: TempDir,
     issuer: rcgen::CertifiedIssuer<'static, rcgen::KeyPair>,
@@ -22,7 +22,7 @@ pub struct Certificates {
 impl Certificates {
     pub fn new() -> Certificates {
         let mut params = rcgen::CertificateParams::default();
-        // Issued by a name of its own: OpenSSL takes the others for signed by themselves else.
+        // The CA needs a distinct name, or OpenSSL takes the leaf certificates for self-signed.
         let name = rcgen::DnType::CommonName;
         params.distinguished_name.push(name, "quorate's tests");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -36,7 +36,7 @@ impl Certificates {
         certificates
     }
 
-    /// Writes a certificate with its key, or others in their place.
+    /// Writes a new certificate and key, replacing any of that name.
     pub fn write(&self, name: &str) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let names = vec!["127.0.0.1".to_string(), "localhost".to_string()];
@@ -50,7 +50,7 @@ impl Certificates {
         self.folder.path().join(name).display().to_string()
     }
 
-    /// What a server is started with to encrypt at this port.
+    /// Server arguments that enable TLS on `port`.
     pub fn arguments(&self, port: u16) -> Vec<String> {
         let (certificate, key) = (self.path("server.pem"), self.path("server.key"));
         let (port, ca) = (port.to_string(), self.path("ca.pem"));
@@ -64,7 +64,7 @@ impl Certificates {
         words.into_iter().flatten().collect()
     }
 
-    /// How a client connects that shows its certificate.
+    /// A client configuration that presents the client certificate.
     pub fn client(&self) -> Arc<ClientConfig> {
         let read =
             |name: &str| CertificateDer::from_pem_file(self.path(name)).expect("a certificate");
@@ -81,14 +81,13 @@ impl Certificates {
     }
 }
 
-/// An encrypted connection.
 pub struct TlsConnection(BufReader<StreamOwned<ClientConnection, TcpStream>>);
 
 impl TlsConnection {
-    /// Connects, and says hello to TLS.
+    /// Connects. The TLS handshake runs with the first request.
     ///
     /// # Panics
-    /// Where nobody accepts.
+    /// If the connection is refused.
     pub fn connect(client: &Arc<ClientConfig>, port: u16) -> TlsConnection {
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("the server accepts");
         socket
@@ -107,7 +106,7 @@ impl TlsConnection {
         self.line()
     }
 
-    /// Reads a line; `None` when there is none any more, and the server has said so.
+    /// Reads a line; `None` at EOF or on an error.
     pub fn line(&mut self) -> Option<String> {
         let mut line = String::new();
         let count = self.0.read_line(&mut line).ok()?;
@@ -120,14 +119,14 @@ impl TlsConnection {
         chain.expect("a certificate")[0].to_vec()
     }
 
-    /// Whether the server ends the connection as TLS wants it: with a last word.
+    /// Whether the server closes with `close_notify` and no further data.
     pub fn closes_cleanly(&mut self) -> bool {
         let mut rest = Vec::new();
         std::io::Read::read_to_end(&mut self.0, &mut rest).is_ok() && rest.is_empty()
     }
 }
 
-/// Nanoseconds of a CPU that each thread of a process has taken, with its name.
+/// The name and CPU time in ns of each thread of a process.
 pub fn thread_times(process: u32) -> Vec<(String, u64)> {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("a process");
     let tasks = tasks.flatten().filter_map(|task| {

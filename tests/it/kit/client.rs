@@ -1,11 +1,11 @@
-//! A connection of a test that expects it to hold, and that looks at every byte.
+//! A raw RESP client that panics if its connection fails.
 
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use super::{Connection, TEST_TIMEOUT, Value, command, field};
 
-/// A connection whose reads and writes give up after [`TEST_TIMEOUT`].
+/// A connection whose reads and writes time out after [`TEST_TIMEOUT`].
 pub struct TestClient(Connection);
 
 impl TestClient {
@@ -17,7 +17,7 @@ impl TestClient {
         self.0.send(bytes.as_ref()).expect("the server reads");
     }
 
-    /// Sends what the server may no longer want to read.
+    /// Sends bytes. Returns false if that fails, as when the server has closed the connection.
     pub fn try_send(&mut self, bytes: impl AsRef<[u8]>) -> bool {
         self.0.send(bytes.as_ref()).is_ok()
     }
@@ -28,12 +28,12 @@ impl TestClient {
         self.reply()
     }
 
-    /// Sends one command given as words with blanks between, and reads its reply.
+    /// Sends one whitespace-separated command, and reads its reply.
     pub fn run(&mut self, words: &str) -> Value {
         self.call(&words.split_whitespace().collect::<Vec<_>>())
     }
 
-    /// Runs each request, and wants its reply as [`format_reply`](super::format_reply) has it.
+    /// Runs each request, and asserts its reply as formatted by [`format_reply`](super::format_reply).
     #[track_caller]
     pub fn expect(&mut self, exchanges: &[(&str, &str)]) {
         for (request, expected) in exchanges {
@@ -71,7 +71,7 @@ impl TestClient {
         (0..count).map(|_| self.reply()).collect()
     }
 
-    /// How much memory the server takes.
+    /// The server's resident memory.
     pub fn memory_bytes(&mut self) -> u64 {
         let info = self.run("INFO memory").text();
         let bytes = field(&info, "used_memory_rss");
@@ -83,7 +83,7 @@ impl TestClient {
         self.0.line().ok()
     }
 
-    /// Everything until the server closes the connection.
+    /// Reads until the server closes the connection.
     ///
     /// # Panics
     /// When it does not.
@@ -92,7 +92,7 @@ impl TestClient {
         rest.unwrap_or_else(|error| panic!("the connection stays: {error}"))
     }
 
-    /// Waits until the server closes the connection; nothing more may come.
+    /// Asserts that the server closes the connection without sending more.
     pub fn expect_close(&mut self) {
         let rest = self.read_to_end();
         assert!(rest.is_empty(), "{:?}", String::from_utf8_lossy(&rest));
@@ -103,17 +103,17 @@ impl TestClient {
         self.0.stream().try_clone().unwrap()
     }
 
-    /// Says that nothing more will be sent, unless the server closed already.
+    /// Half-closes the connection. Returns false if it is already closed.
     pub fn try_shutdown_write(&self) -> bool {
         self.0.stream().shutdown(Shutdown::Write).is_ok()
     }
 
-    /// Says that nothing more will be sent.
+    /// Half-closes the connection.
     pub fn shutdown_write(&self) {
         self.0.stream().shutdown(Shutdown::Write).unwrap();
     }
 
-    /// Whether nothing comes for this long, and the connection stays.
+    /// Whether nothing arrives for `time`, and the connection stays open.
     pub fn is_silent_for(&mut self, time: Duration) -> bool {
         std::thread::sleep(time);
         self.0.is_quiet()

@@ -1,9 +1,8 @@
-//! Several nodes that are to be one cluster.
+//! A test cluster of several node processes.
 //!
-//! They live together in a network namespace of their own, or each in one, joined by a switch that
-//! the test controls; on the machine's loopback where no namespace can be made. A node keeps its
-//! port and its directory over its lives. Nodes must be started by the thread that outlives them:
-//! they end with it.
+//! The nodes share a private network namespace, or each has its own, joined by a switch that the test controls. Without
+//! namespaces they use the machine's loopback. A node keeps its port and directory across restarts. A node is killed
+//! when the thread that started it exits, so that thread must outlive it.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,13 +15,13 @@ use std::time::{Duration, Instant};
 use super::network::{Namespace, Network, host};
 use super::{Connection, Node, NodeExit, TEST_TIMEOUT, Value, field};
 
-/// Small files, so that a node that was away for a while needs a checkpoint.
+/// Arguments for a short log, so that a node that was down for a while needs a checkpoint.
 pub const SMALL_LOG: [&str; 4] = ["--checkpoint-log-size", "1mb", "--log-segment-size", "1mb"];
 
-/// Port of the first node, in a namespace of its own.
+/// Port of the first node in a private namespace.
 const PORT: u16 = 7001;
 
-/// Where the clients of a node reach it: beside it.
+/// A node's client address, with the network namespace to connect from.
 #[derive(Clone)]
 pub struct NodeEndpoint {
     namespace: Option<Arc<Namespace>>,
@@ -31,18 +30,18 @@ pub struct NodeEndpoint {
 
 impl NodeEndpoint {
     /// # Errors
-    /// When nobody accepts.
+    /// If the connection fails.
     pub fn open(&self, timeout: Duration) -> io::Result<Connection> {
         Connection::from_stream(self.stream()?, timeout)
     }
 
     /// # Errors
-    /// When nobody accepts.
+    /// If the connection fails.
     pub fn stream(&self) -> io::Result<TcpStream> {
         self.in_namespace(|| TcpStream::connect_timeout(&self.address, Duration::from_secs(1)))
     }
 
-    /// Another address beside the node.
+    /// Another address in the node's namespace.
     pub fn at(&self, address: SocketAddr) -> NodeEndpoint {
         NodeEndpoint {
             namespace: self.namespace.clone(),
@@ -50,7 +49,7 @@ impl NodeEndpoint {
         }
     }
 
-    /// Listens on a free port beside the node.
+    /// Listens on a free port in the node's namespace.
     pub fn listen(&self) -> TcpListener {
         self.in_namespace(|| TcpListener::bind(("127.0.0.1", 0)))
             .expect("a free port")
@@ -73,7 +72,7 @@ struct Member {
     cores: usize,
 }
 
-/// The nodes, by number from 0 on.
+/// The nodes, numbered from 0.
 pub struct Cluster {
     members: Vec<Member>,
     network: Option<Network>,
@@ -84,7 +83,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Room for nodes that share a loopback.
+    /// Prepares `count` nodes that share a loopback, without starting them.
     pub fn on_loopback(count: usize, cores: usize, args: &[&str]) -> Cluster {
         let namespace = match Namespace::create() {
             Ok(namespace) => Some(Arc::new(namespace)),
@@ -101,14 +100,14 @@ impl Cluster {
         Cluster::of(members.collect(), None, cores, args)
     }
 
-    /// Three nodes that share a loopback, begun, with one core each.
+    /// A running cluster of three single-core nodes that share a loopback.
     pub fn of_three(args: &[&str]) -> Cluster {
         let mut cluster = Cluster::on_loopback(3, 1, args);
         cluster.bootstrap(3);
         cluster
     }
 
-    /// Room for nodes with a network between them that can be cut; none where that cannot be made.
+    /// Prepares `count` nodes on a network that can be partitioned. Skips the test if that cannot be created.
     pub fn with_network(count: usize, cores: usize, args: &[&str]) -> Option<Cluster> {
         match Network::create(count) {
             Ok(network) => {
@@ -162,7 +161,7 @@ impl Cluster {
         self.program = program;
     }
 
-    /// Nodes have this in their environment from their next start on.
+    /// Nodes get this environment variable from their next start on.
     pub fn set_env_var(&mut self, env_var: Option<(&'static str, &'static str)>) {
         self.env_var = env_var;
     }
@@ -174,7 +173,7 @@ impl Cluster {
     /// The network between the nodes.
     ///
     /// # Panics
-    /// Where the nodes live together.
+    /// If the nodes share a loopback.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("nodes that live apart")
     }
@@ -183,7 +182,7 @@ impl Cluster {
         format!("{}:{}", self.members[node].host, self.members[node].port)
     }
 
-    /// The addresses of the first `count` nodes, as `--cluster-peers` has them.
+    /// The addresses of the first `count` nodes, formatted for `--cluster-peers`.
     pub fn peers(&self, count: usize) -> String {
         let peers: Vec<String> = (0..count).map(|node| self.address(node)).collect();
         peers.join(",")
@@ -206,7 +205,7 @@ impl Cluster {
         self.wait_for_all(count);
     }
 
-    /// Starts a node on what it has, with `args` behind those of all.
+    /// Starts a node on its directory, with `args` after the shared arguments.
     pub fn start(&mut self, node: usize, args: &[&str]) {
         self.start_with(node, args, self.env_var);
     }
@@ -220,12 +219,12 @@ impl Cluster {
         assert!(member.node.is_none(), "node {node} runs");
         let mut all = vec!["--cores", &cores];
         if self.network.is_some() {
-            // Peers come from elsewhere, clients from beside it.
+            // Peers connect over the switch, clients over the node's loopback.
             all.extend(["--bind", &member.host, "127.0.0.1"]);
             all.extend(["--cluster-secret", "of the test"]);
         }
         if member.cores == 1 {
-            // Spread over the machine, and in every run alike.
+            // Spread the nodes over the CPUs, the same way in every run.
             all.extend(["--core-list", &core]);
         }
         all.extend(self.args.iter().map(String::as_str));
@@ -248,13 +247,13 @@ impl Cluster {
         ));
     }
 
-    /// Starts a node that ends by itself, and answers how.
+    /// Starts a node that is expected to exit, and waits for that.
     pub fn run_to_exit(&mut self, node: usize, args: &[&str]) -> NodeExit {
         self.start(node, args);
         self.take(node).wait_for_exit()
     }
 
-    /// Runs a program beside a node.
+    /// Makes `command` run in a node's network namespace.
     pub fn set_namespace(&self, node: usize, command: &mut Command) {
         if let Some(namespace) = &self.members[node].namespace {
             // SAFETY: a system call that is allowed between fork and exec.
@@ -262,7 +261,7 @@ impl Cluster {
         }
     }
 
-    /// The process of a node that runs.
+    /// The pid of a running node.
     pub fn process_id(&self, node: usize) -> u32 {
         let running = self.members[node].node.as_ref();
         running.expect("a node that runs").process_id()
@@ -280,12 +279,12 @@ impl Cluster {
         self.members[node].node.take().expect("a node that runs")
     }
 
-    /// Ends a node as a power switch for processes does.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) {
         self.take(node).kill();
     }
 
-    /// Kills a node, and has its next start find that the machine has rebooted. No byte is lost.
+    /// Kills a node, and makes its next start detect a machine reboot. No data is lost.
     pub fn reboot(&mut self, node: usize) {
         self.kill(node);
         let path = self.directory(node).join("log/mark");
@@ -293,19 +292,19 @@ impl Cluster {
         std::fs::write(path, marker.replace("\nboot ", "\nboot earlier-")).expect("a write");
     }
 
-    /// Stops a node as a service manager does.
+    /// Stops a node with SIGTERM, and returns its output.
     pub fn stop(&mut self, node: usize) -> String {
         self.take(node).stop()
     }
 
-    /// Waits until a node has ended by itself, which is no clean stop, and has said this.
+    /// Waits until a node exits, and asserts that it failed with `text` in its output.
     pub fn expect_failure(&mut self, node: usize, text: &str) {
         let exit = self.take(node).wait_for_exit();
         let refused = !exit.status.success() && exit.output.contains(text);
         assert!(refused, "no refusal:\n{}", exit.output);
     }
 
-    /// Halts a node in the midst of whatever it does.
+    /// Suspends a node with SIGSTOP.
     pub fn pause(&mut self, node: usize) {
         self.node(node).pause();
     }
@@ -318,12 +317,12 @@ impl Cluster {
         &self.members[node].directory
     }
 
-    /// Gives a node that does not run another directory.
+    /// Gives a stopped node another directory.
     pub fn move_directory(&mut self, node: usize, to: &Path) {
         self.members[node].directory = to.to_path_buf();
     }
 
-    /// Gives a node that does not run another port.
+    /// Gives a stopped node another port.
     pub fn move_port(&mut self, node: usize) {
         self.members[node].port = match &self.members[node].namespace {
             Some(_) => self.members[node].port + 100,
@@ -331,25 +330,25 @@ impl Cluster {
         };
     }
 
-    /// Gives each of two nodes that do not run the port of the other one.
+    /// Swaps the ports of two stopped nodes.
     pub fn swap_ports(&mut self, one: usize, other: usize) {
         let port = self.members[one].port;
         self.members[one].port = std::mem::replace(&mut self.members[other].port, port);
     }
 
-    /// Takes all data of a node that does not run.
+    /// Deletes all data of a stopped node.
     pub fn wipe(&mut self, node: usize) {
         assert!(!self.is_running(node), "node {node} runs");
         std::fs::remove_dir_all(&self.members[node].directory).expect("the data go");
     }
 
-    /// What a node wrote so far in this life.
+    /// A node's output since its last start.
     pub fn output(&self, node: usize) -> String {
         let member = &self.members[node];
         member.node.as_ref().map(Node::output).unwrap_or_default()
     }
 
-    /// A connection to a node that serves by then.
+    /// Waits until a node serves, and returns a connection to it.
     pub fn connect(&self, node: usize) -> Connection {
         let endpoint = self.endpoint(node);
         let started = Instant::now();
@@ -369,14 +368,14 @@ impl Cluster {
         }
     }
 
-    /// Asks a node once, whatever state it is in.
+    /// Sends one command on a new connection, without waiting for the node to be ready. `None` without a reply.
     pub fn try_run(&self, node: usize, line: &str) -> Option<Value> {
         let mut connection = self.endpoint(node).open(Duration::from_secs(10)).ok()?;
         let words: Vec<&str> = line.split(' ').collect();
         connection.call(&words).ok()
     }
 
-    /// A line of INFO; empty where the node does not answer.
+    /// A field of `INFO`; empty if the node does not reply.
     pub fn info(&self, node: usize, section: &str, name: &str) -> String {
         match self.try_run(node, &format!("INFO {section}")) {
             Some(text @ Value::Bulk(_)) => field(&text.text(), name).unwrap_or_default().into(),
@@ -384,12 +383,12 @@ impl Cluster {
         }
     }
 
-    /// A line of `INFO raft`; empty where the node does not answer.
+    /// A field of `INFO raft`; empty if the node does not reply.
     pub fn field(&self, node: usize, name: &str) -> String {
         self.info(node, "raft", name)
     }
 
-    /// How many shards a node has: one on each core that is not Raft's own.
+    /// A node's shard count: one per core, except a dedicated Raft core.
     pub fn shards(&self, node: usize) -> u64 {
         let number = |name| self.info(node, "server", name).parse::<u64>();
         let both = number("cores").and_then(|cores| Ok(cores - number("raft_core_dedicated")?));
@@ -400,11 +399,11 @@ impl Cluster {
         self.field(node, name).parse().unwrap_or(0)
     }
 
-    /// The node that leads and has a quorum, as soon as there is one.
+    /// Waits for a leader with a quorum, and returns it.
     pub fn leader(&self) -> usize {
         self.await_some("a leader", |cluster| {
             let leads = |node: &usize| {
-                // Of one reply: a leader that is replaced meanwhile has a quorum as a follower.
+                // Take both fields from one reply: a leader deposed in between would have a quorum as a follower.
                 let text = cluster.try_run(*node, "INFO raft")?.text();
                 let is = |name, value| field(&text, name) == Some(value);
                 Some(is("raft_role", "leader") && is("raft_has_quorum", "1"))
@@ -413,7 +412,7 @@ impl Cluster {
         })
     }
 
-    /// A node that runs and does not lead.
+    /// A running node other than the leader.
     pub fn follower(&self) -> usize {
         let leader = self.leader();
         let mut others = (0..self.count()).map(|step| (leader + 1 + step) % self.count());
@@ -426,7 +425,7 @@ impl Cluster {
         for node in 0..count {
             self.await_some(&format!("node {node} takes writes"), |cluster| {
                 let written = match cluster.try_run(node, "SET kit:alive 1") {
-                    // It knows whom to ask.
+                    // A redirect shows that the node knows where to write.
                     Some(Value::Error(text)) => text.starts_with("MOVED "),
                     reply => reply == Some(super::ok()),
                 };
@@ -437,7 +436,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node knows to which cluster it belongs: one that is removed can come back then.
+    /// Waits until every node knows the cluster id, which a removed node needs to rejoin.
     pub fn await_cluster_id(&self) {
         self.await_some("all know their cluster", |cluster| {
             let id_of = |node| cluster.field(node, "raft_cluster_id");
@@ -447,10 +446,10 @@ impl Cluster {
         });
     }
 
-    /// Waits until `check` finds something.
+    /// Polls `check` until it returns `Some`.
     ///
     /// # Panics
-    /// When that takes longer than [`TEST_TIMEOUT`].
+    /// After [`TEST_TIMEOUT`].
     pub fn await_some<T>(&self, what: &str, check: impl Fn(&Cluster) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
@@ -465,7 +464,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that all nodes hold the same, once they are equally far.
+    /// Waits until all running nodes have the same `DEBUG DIGEST`.
     pub fn expect_equal_digests(&self) {
         self.await_some("equal digests", |cluster| {
             let digests: Vec<_> = (0..cluster.count())
@@ -496,8 +495,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until the kernel has let go of the ports of a node that was killed: rings are taken down
-/// after their process is gone.
+/// Waits until the kernel releases a killed node's ports: rings are torn down after their process exits.
 fn await_ports_free(member: &Member) {
     let is_free = || super::port::is_free(member.port);
     super::eventually("the ports are free", || match &member.namespace {

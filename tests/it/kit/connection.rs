@@ -1,5 +1,5 @@
-//! A blocking connection whose failures are seen: nothing but requests out and replies in, so that
-//! a test sees exactly what was answered before a node died.
+//! A minimal blocking RESP connection that returns its errors and never retries, so that a test sees exactly which
+//! replies arrived before a node died.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -8,24 +8,22 @@ use std::time::Duration;
 use super::value::encode;
 use super::{Value, command};
 
-/// Bytes that were taken as replies and are kept no longer.
+/// Consumed bytes above which the input buffer is compacted.
 const USED_BYTES_MAX: usize = 1 << 20;
 
-/// One connection.
 pub struct Connection {
     stream: TcpStream,
     input: Vec<u8>,
-    /// Bytes of `input` that were taken as replies.
+    /// Bytes of `input` already consumed.
     used: usize,
 }
 
 impl Connection {
-    /// Connects to a node of this machine. No reply may take longer than `timeout`.
+    /// Connects to a local port, with `timeout` for each read and write.
     pub fn open(port: u16, timeout: Duration) -> io::Result<Connection> {
         Connection::from_stream(TcpStream::connect(("127.0.0.1", port))?, timeout)
     }
 
-    /// Takes a stream for a connection.
     pub fn from_stream(stream: TcpStream, timeout: Duration) -> io::Result<Connection> {
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
@@ -51,7 +49,7 @@ impl Connection {
         self.reply()
     }
 
-    /// As [`Connection::call`], of words without blanks.
+    /// Like [`Connection::call`], with the arguments separated by spaces.
     ///
     /// # Panics
     /// When the connection fails.
@@ -61,11 +59,10 @@ impl Connection {
             .unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
-    /// Sends requests of words without blanks in one piece, and waits for all replies. What was
-    /// answered before the connection broke is answered although it could not send all.
+    /// Sends several space-separated commands in one write, and reads all replies, even if the write failed.
     ///
     /// # Errors
-    /// When not all were answered.
+    /// If a reply is missing, or the write failed.
     pub fn pipeline<L: AsRef<str>>(&mut self, lines: &[L]) -> io::Result<Vec<Value>> {
         let mut bytes = Vec::new();
         for line in lines {
@@ -80,7 +77,7 @@ impl Connection {
     /// Waits for the next reply.
     ///
     /// # Errors
-    /// When the connection breaks or ends, or brings what is no reply.
+    /// If the connection fails or closes, or the data is not valid RESP.
     pub fn reply(&mut self) -> io::Result<Value> {
         let value = self.value()?;
         if self.used == self.input.len() || self.used > USED_BYTES_MAX {
@@ -154,13 +151,12 @@ impl Connection {
         }
     }
 
-    /// Waits for more bytes, and answers how many came: none at the end of the connection.
+    /// Reads more bytes, and returns their number; 0 at EOF.
     pub fn fill(&mut self) -> io::Result<usize> {
         let mut buffer = [0; 64 * 1024];
         loop {
             match self.stream.read(&mut buffer) {
-                // A read with a deadline is not begun anew by the kernel: behind a stop of this
-                // process it is nothing but that.
+                // The kernel does not restart a read with a timeout, so merely suspending this process causes EINTR.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
                 Ok(count) => {
@@ -171,16 +167,16 @@ impl Connection {
         }
     }
 
-    /// Everything until the other side closes the connection.
+    /// Reads until the peer closes the connection.
     ///
     /// # Errors
-    /// When it does not.
+    /// If the read fails or times out.
     pub fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
         loop {
             match self.fill() {
                 Ok(0) => break,
                 Ok(_) => {}
-                // It closed without reading everything.
+                // The peer closed with unread input.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
                 Err(error) => return Err(error),
             }
@@ -191,7 +187,7 @@ impl Connection {
         Ok(rest)
     }
 
-    /// Whether all that came until now was taken as replies, and the connection stays.
+    /// Whether no input is pending and the connection is still open.
     pub fn is_quiet(&self) -> bool {
         let set = |nonblocking| self.stream.set_nonblocking(nonblocking).is_ok();
         let mut byte = [0];
@@ -211,8 +207,8 @@ fn an_interrupted_read_is_retried() {
     use std::os::unix::thread::JoinHandleExt;
 
     extern "C" fn ignore(_signal: libc::c_int) {}
-    // SAFETY: the handler does nothing; without SA_RESTART it interrupts calls of the thread that
-    // the signal goes to, which is the one below alone.
+    // SAFETY: the handler does nothing. Without SA_RESTART it interrupts system calls, but only in the thread below,
+    // which is the signal's only target.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = ignore as *const () as usize;
@@ -230,7 +226,7 @@ fn an_interrupted_read_is_retried() {
     let (mut other_side, _) = listener.accept().unwrap();
     for _ in 0..20 {
         std::thread::sleep(Duration::from_millis(5));
-        // SAFETY: the thread was not joined, so it is there.
+        // SAFETY: the thread was not joined, so its id is valid.
         unsafe { libc::pthread_kill(reading.as_pthread_t(), libc::SIGUSR1) };
     }
     other_side.write_all(b"+OK\r\n").unwrap();

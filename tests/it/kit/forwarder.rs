@@ -1,4 +1,4 @@
-//! An address that stays when its node dies: for clients that know but one.
+//! A TCP proxy whose address survives the death of a node, for clients that take only one address.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,17 +8,17 @@ use std::thread::JoinHandle;
 
 use super::{Cluster, NodeEndpoint};
 
-/// Takes connections to the first node of a list that accepts them, as a load balancer does.
+/// Forwards connections to the first node of a list that accepts them, as a load balancer does.
 pub struct Forwarder {
     address: SocketAddr,
-    /// Where it can be reached by this process.
+    /// The endpoint at which this process reaches the proxy.
     endpoint: NodeEndpoint,
     stopping: Arc<AtomicBool>,
     acceptor: Option<JoinHandle<()>>,
 }
 
 impl Forwarder {
-    /// Prefers `node`, and takes those behind it in turn when it is gone.
+    /// Prefers `node`, and falls back to the following nodes in order.
     pub fn start(cluster: &Cluster, node: usize) -> Forwarder {
         let order = (0..cluster.count()).map(|step| (node + step) % cluster.count());
         let nodes: Vec<NodeEndpoint> = order.map(|node| cluster.endpoint(node)).collect();
@@ -45,7 +45,7 @@ impl Forwarder {
 impl Drop for Forwarder {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::SeqCst);
-        // It looks up.
+        // Wake the thread from `accept`.
         let _ = self.endpoint.stream();
         if let Some(acceptor) = self.acceptor.take() {
             let _ = acceptor.join();
@@ -58,16 +58,16 @@ fn accept(listener: &TcpListener, nodes: &[NodeEndpoint], stopping: &AtomicBool)
         if stopping.load(Ordering::SeqCst) {
             return;
         }
-        // Where nobody accepts, the client sees its connection close.
+        // If no node accepts, the client sees its connection close.
         let found = nodes.iter().find_map(|node| node.stream().ok());
         if let (Ok(client), Some(node)) = (client, found) {
-            // A connection that breaks at once is no more than that.
+            // Ignore a connection that breaks at once.
             let _ = relay(client, node);
         }
     }
 }
 
-/// Carries bytes both ways, by threads that end with the connections.
+/// Copies bytes in both directions, on threads that exit when the connections close.
 fn relay(client: TcpStream, node: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;
@@ -75,7 +75,7 @@ fn relay(client: TcpStream, node: TcpStream) -> io::Result<()> {
     for (mut from, mut to) in directions {
         std::thread::spawn(move || {
             let _ = io::copy(&mut from, &mut to);
-            // Whoever ends, ends both: Redis' clients do not close one way alone.
+            // Close both sides fully: Redis clients do not half-close.
             let _ = from.shutdown(Shutdown::Both);
             let _ = to.shutdown(Shutdown::Both);
         });

@@ -1,9 +1,9 @@
-//! What the tests stand on: servers that end with their test, and connections that count bytes.
+//! Test support: servers and clusters that live as long as their test, and raw RESP connections.
 //!
-//! - A server listens on a free port of the loopback and writes into a directory of its own.
-//! - It ends with its test, also when the test panics or the test process is killed; what it said
-//!   is shown when its test fails.
-//! - Everything that waits has a deadline.
+//! - A server listens on a free loopback port and has its own directory.
+//! - A server is killed when its test ends, even on a panic or if the test process is killed. Its output is printed if
+//!   the test fails.
+//! - Every wait has a deadline.
 
 mod certificates;
 mod client;
@@ -41,10 +41,10 @@ pub use volume::Volume;
 
 use std::time::{Duration, Instant};
 
-/// Longest that anything is waited for: a debug build on two busy cores.
+/// Timeout of every wait; long enough for a debug build on two busy CPUs.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Numbers of cores that most tests run at: everything on one; four shards beside a Raft core.
+/// Core counts that most tests run with: a single core, and four shards plus a Raft core.
 pub const CORES: [usize; 2] = [1, 5];
 
 /// Runs a test at each of [`CORES`].
@@ -54,10 +54,10 @@ pub fn for_each_core_count(test: impl Fn(Server)) {
     }
 }
 
-/// Waits until `done` answers true.
+/// Waits until `done` returns true.
 ///
 /// # Panics
-/// When that takes longer than [`TEST_TIMEOUT`].
+/// After [`TEST_TIMEOUT`].
 pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !done() {

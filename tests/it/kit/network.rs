@@ -1,10 +1,9 @@
-//! Networks of a test's own: namespaces with their own addresses and ports, and a switch between them
-//! that loses, delays and cuts what the test wants lost, delayed and cut.
+//! Private test networks: namespaces with their own addresses and ports, joined by a switch that can drop, delay and
+//! partition traffic.
 //!
-//! A namespace is held by a descriptor and a device by another: both are gone when the test's
-//! process is, however it ends. The switch is a thread of the test that carries packets between
-//! the namespaces' devices; it needs nothing of the kernel but `CONFIG_TUN`, and can cut one way
-//! without the sender being told, as a broken network does.
+//! Namespaces and devices are held only by descriptors, so they vanish with the test process, however it ends. The
+//! switch is a thread that forwards packets between the namespaces' TUN devices. It needs only `CONFIG_TUN`, and can
+//! silently drop one direction, as a broken network does.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -20,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Largest packet, as on Ethernet.
 const PACKET_BYTES_MAX: usize = 1500;
 
-/// Packets that may be on their way; what comes beyond is lost, as in any switch.
+/// Maximum delayed packets in flight; further ones are dropped, as by a real switch.
 const IN_FLIGHT_MAX: usize = 10_000;
 
 const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
@@ -51,9 +50,9 @@ fn ip(words: &str) -> io::Result<()> {
 
 impl Namespace {
     /// # Errors
-    /// Where this process may not make one.
+    /// If this process may not create namespaces.
     pub fn create() -> io::Result<Namespace> {
-        // In a thread of its own, which ends there.
+        // On a short-lived thread, because `unshare` moves its caller into the namespace.
         let thread = std::thread::spawn(|| {
             // SAFETY: changes nothing but this thread's namespace.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
@@ -65,7 +64,7 @@ impl Namespace {
         thread.join().expect("nothing in it panics")
     }
 
-    /// Does something inside; sockets that are made there stay there.
+    /// Runs `action` in the namespace. Sockets created there stay in it.
     pub fn inside<T>(&self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let before = thread_namespace()?;
         enter(self.0.as_raw_fd())?;
@@ -74,28 +73,28 @@ impl Namespace {
         result
     }
 
-    /// What a child does before it becomes another program, so that it lives inside.
+    /// A `pre_exec` hook that moves the child into the namespace.
     pub fn enter_hook(&self) -> impl FnMut() -> io::Result<()> + Send + Sync + 'static {
         let namespace = self.0.as_raw_fd();
         move || enter(namespace)
     }
 }
 
-/// What becomes of packets from one node to another.
+/// The faults applied to packets from one node to another.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LinkFaults {
     pub is_partitioned: bool,
-    /// Of a thousand packets.
+    /// Packets dropped per thousand.
     pub lost_permille: u64,
     pub delay: Duration,
-    /// Up to so much more; packets overtake each other.
+    /// Maximum extra random delay, which reorders packets.
     pub jitter: Duration,
 }
 
-/// The ways from each node to each, and who listens there.
+/// The faults of each link, by source and destination, and the sniffer.
 struct Links(Mutex<Vec<Vec<LinkFaults>>>, Mutex<Sniffer>);
 
-/// What somebody in the midst of the network looks for, and how many packets had it.
+/// A text to search for in packets, and the number of packets that contained it.
 #[derive(Default)]
 struct Sniffer {
     text: String,
@@ -112,7 +111,7 @@ pub struct Network {
 
 impl Network {
     /// # Errors
-    /// Where this process may not make namespaces or devices.
+    /// If this process may not create namespaces or devices.
     pub fn create(count: usize) -> io::Result<Network> {
         let mut namespaces = Vec::new();
         let mut devices = Vec::new();
@@ -146,7 +145,7 @@ impl Network {
         self.namespaces[node].clone()
     }
 
-    /// Counts packets that have this in them, from now on.
+    /// Starts counting the packets that contain `text`.
     pub fn sniff_for(&self, text: &str) {
         *self.links.1.lock().unwrap() = Sniffer {
             text: text.to_string(),
@@ -158,7 +157,7 @@ impl Network {
         self.links.1.lock().unwrap().matches
     }
 
-    /// Loses everything from one node to another. The other way stays.
+    /// Drops all packets from one node to another. The reverse direction is unaffected.
     pub fn partition_one_way(&self, from: usize, to: usize) {
         self.links.0.lock().unwrap()[from][to].is_partitioned = true;
     }
@@ -168,13 +167,13 @@ impl Network {
         self.partition_one_way(other, one);
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all others.
     pub fn isolate(&self, node: usize) {
         let others = (0..self.namespaces.len()).filter(|other| *other != node);
         others.for_each(|other| self.partition(node, other));
     }
 
-    /// Makes every way like this one.
+    /// Applies `faults` to every link.
     pub fn set_all_links(&self, faults: LinkFaults) {
         let mut links = self.links.0.lock().unwrap();
         links.iter_mut().flatten().for_each(|one| *one = faults);
@@ -194,12 +193,12 @@ impl Drop for Network {
     }
 }
 
-/// Where a node of a network is reached.
+/// A node's IP address.
 pub fn host(node: usize) -> String {
     format!("10.77.0.{}", node + 1)
 }
 
-/// The device of a node, in this thread's namespace: what is sent to other nodes is read from it.
+/// Creates a node's TUN device in this thread's namespace. Reading it yields the packets that the node sends.
 fn device(node: usize) -> io::Result<File> {
     let device = OpenOptions::new()
         .read(true)
@@ -220,11 +219,11 @@ fn device(node: usize) -> io::Result<File> {
     Ok(device)
 }
 
-/// Carries the packets.
+/// Forwards packets between the devices.
 struct Switch {
     devices: Vec<File>,
     links: Arc<Links>,
-    /// By when they arrive, and a number that tells them apart.
+    /// Delayed packets, by arrival time and a sequence number that breaks ties.
     in_flight: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
     rng_state: u64,
     sent: u64,
@@ -256,11 +255,11 @@ impl Switch {
         }
     }
 
-    /// Takes what a node sends.
+    /// Reads and forwards the packets that a node has sent.
     fn forward_from(&mut self, from: usize) {
         let mut packet = [0; PACKET_BYTES_MAX];
         while let Ok(length) = self.devices[from].read(&mut packet) {
-            // The last byte of the destination of an IPv4 packet; others go nowhere.
+            // The last byte of the destination of an IPv4 packet; others are dropped.
             let to = match (packet[0] >> 4, length) {
                 (4, 20..) => usize::from(packet[19]).wrapping_sub(1),
                 _ => continue,
@@ -286,7 +285,7 @@ impl Switch {
         let jitter_us = self.random_below(faults.jitter.as_micros() as u64 + 1);
         let delay = faults.delay + Duration::from_micros(jitter_us);
         if delay.is_zero() {
-            // What finds no room is lost, as anywhere.
+            // A full device queue drops the packet.
             let _ = self.devices[to].write(packet);
             return;
         }
@@ -305,7 +304,6 @@ impl Switch {
         }
     }
 
-    /// Below `bound`.
     fn random_below(&mut self, bound: u64) -> u64 {
         self.rng_state ^= self.rng_state << 13;
         self.rng_state ^= self.rng_state >> 7;

@@ -1,4 +1,4 @@
-//! The binary under test: started on a directory, watched, killed.
+//! Starts, observes and kills processes of the binary under test.
 
 use std::fs::{self, File};
 use std::io;
@@ -34,13 +34,13 @@ pub struct Node {
     output: PathBuf,
 }
 
-/// How a node ended that was expected to end by itself.
+/// The exit status and output of a node.
 pub struct NodeExit {
     pub status: ExitStatus,
     pub output: String,
 }
 
-/// The command that starts a binary. What it says goes to a file of its own.
+/// Builds the command for a binary, with its output redirected to a new file.
 fn command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     static OUTPUTS: AtomicU64 = AtomicU64::new(0);
     let number = OUTPUTS.fetch_add(1, Ordering::Relaxed);
@@ -54,7 +54,7 @@ fn command(program: &Path, args: &[String]) -> (Command, PathBuf) {
     // SAFETY: prctl is async-signal-safe and touches nothing of this process.
     unsafe {
         command.pre_exec(|| {
-            // A test that dies leaves no node behind.
+            // Kill the node if the test dies.
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
             Ok(())
         });
@@ -84,7 +84,7 @@ fn arguments(directory: &Path, port: u16, args: &[&str]) -> Vec<String> {
         .collect()
 }
 
-/// Runs the binary until it ends by itself. See [`Node::start`].
+/// Runs the binary until it exits. See [`Node::start`].
 ///
 /// # Panics
 /// When it is still running after a while, or has panicked.
@@ -94,12 +94,12 @@ pub fn run_to_exit(directory: &Path, port: u16, args: &[&str]) -> NodeExit {
 }
 
 impl Node {
-    /// Starts a node on `directory` with `args` behind `--port` and `--dir`. Does not wait.
+    /// Starts a node on `directory` with `args` after `--port` and `--dir`. Does not wait.
     pub fn start(directory: &Path, args: &[&str]) -> Node {
         Node::start_prepared(program(), directory, args, |_| {})
     }
 
-    /// As [`Node::start`], of a copy of the binary, and with what `prepare` adds to the command.
+    /// Like [`Node::start`], with another binary; `prepare` can modify the command.
     pub fn start_prepared(
         program: &Path,
         directory: &Path,
@@ -112,9 +112,9 @@ impl Node {
         Node::spawn(command, port, output)
     }
 
-    /// As [`Node::start`], on this port, and where there is one, with a configuration file.
+    /// Like [`Node::start`], on `port`, and with an optional configuration file.
     pub fn start_from(file: Option<&Path>, port: u16, directory: &Path, args: &[&str]) -> Node {
-        // The file comes first, as Redis has it.
+        // The file comes first, as in Redis.
         let file = file.map(|file| file.to_str().expect("a path in UTF-8").to_string());
         let args = arguments(directory, port, args).into_iter();
         let (command, output) =
@@ -122,7 +122,7 @@ impl Node {
         Node::spawn(command, port, output)
     }
 
-    /// As [`Node::start`], on this port, and with what `prepare` adds to the command.
+    /// Like [`Node::start_prepared`], on `port`.
     pub fn start_at(
         program: &Path,
         port: u16,
@@ -148,10 +148,10 @@ impl Node {
         self.child.id()
     }
 
-    /// A connection, as soon as the node answers on it.
+    /// Waits until the node serves, and returns a connection.
     ///
     /// # Panics
-    /// When it ends instead, or takes too long.
+    /// If the node exits instead, or takes too long.
     pub fn connect(&mut self) -> Connection {
         match self.connect_or_exit() {
             Ok(connection) => connection,
@@ -159,7 +159,7 @@ impl Node {
         }
     }
 
-    /// A connection, as soon as the node answers on it; or how it ended instead.
+    /// Waits until the node serves and returns a connection, or returns how it exited.
     ///
     /// # Panics
     /// When it takes too long, or has panicked.
@@ -182,9 +182,9 @@ impl Node {
         let mut connection = Connection::open(self.port, TEST_TIMEOUT)?;
         match connection.call(&["PING"])? {
             Value::Simple(text) if text == "PONG" => Ok(connection),
-            // It wants a password.
+            // Ready, but requires a password.
             reply if reply.is_error("NOAUTH") => Ok(connection),
-            // It loads its dataset.
+            // Still loading.
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
@@ -194,10 +194,10 @@ impl Node {
         String::from_utf8_lossy(&fs::read(&self.output).unwrap_or_default()).into_owned()
     }
 
-    /// Ends the node as a power switch for processes does.
+    /// Kills the node with SIGKILL.
     ///
     /// # Panics
-    /// When it has ended or panicked before.
+    /// If the node has already exited or panicked.
     pub fn kill(mut self) {
         let exit = self.child.try_wait().expect("the state of the node");
         assert!(exit.is_none(), "ended by itself:\n{}", self.output());
@@ -206,7 +206,7 @@ impl Node {
         self.assert_no_panic();
     }
 
-    /// Stops the node as a service manager does.
+    /// Stops the node with SIGTERM, and returns its output.
     ///
     /// # Panics
     /// When it does not stop cleanly.
@@ -215,7 +215,7 @@ impl Node {
         self.expect_stop()
     }
 
-    /// Waits until the node has stopped by itself. Answers what it said.
+    /// Waits for a clean exit, and returns the node's output.
     ///
     /// # Panics
     /// When it does not stop cleanly.
@@ -229,16 +229,15 @@ impl Node {
         signal(&self.child, number);
     }
 
-    /// Stops all of its threads until `SIGCONT`. On a busy machine that takes some ms, in which it
-    /// would go on.
+    /// Sends SIGSTOP, and waits until all threads have stopped, which takes some ms on a busy machine.
     pub fn pause(&self) {
         self.signal(libc::SIGSTOP);
         let (id, events) = (
             self.child.id(),
             libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT,
         );
-        // SAFETY: the child is our own and `info` is there to be written; zeros are a value of it.
-        // `WNOWAIT` leaves an end to be collected by `Child::wait`.
+        // SAFETY: the child is ours, and `info` is writable and valid when zeroed. `WNOWAIT` leaves an exit status for
+        // `Child::wait` to collect.
         let waited = unsafe {
             let mut info: libc::siginfo_t = std::mem::zeroed();
             libc::waitid(libc::P_PID, id, &mut info, events)
@@ -246,7 +245,7 @@ impl Node {
         assert_eq!(waited, 0, "a stop of the node");
     }
 
-    /// Waits until the node ends by itself.
+    /// Waits until the node exits.
     ///
     /// # Panics
     /// When it does not, or has panicked.
@@ -264,7 +263,6 @@ impl Node {
         }
     }
 
-    /// Nothing that a node meets may make it panic.
     fn assert_no_panic(&self) {
         let output = self.output();
         let defect = output.contains("panicked") || output.contains("defect");
@@ -274,7 +272,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The node may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = fs::remove_file(&self.output);

@@ -1,5 +1,5 @@
-//! The `redis-server` that some tests compare with or move from. `REDIS_SERVER` names another one: Valkey, or of
-//! another version.
+//! The `redis-server` that some tests compare with or migrate from. `REDIS_SERVER` selects another binary, such as
+//! Valkey or another version.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use super::{Connection, NodeEndpoint, TEST_TIMEOUT, Value, eventually, free_port};
 
-/// A `redis-server` that ends with this value.
+/// A `redis-server` process; killed when dropped.
 pub struct Redis {
     process: Child,
     port: u16,
@@ -15,7 +15,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts one that keeps nothing on disk.
+    /// Starts a server without persistence.
     pub fn start() -> Redis {
         let directory = tempfile::tempdir().expect("a directory");
         let mut redis = Redis::spawn(directory.path(), &[], |_| {});
@@ -26,7 +26,7 @@ impl Redis {
         redis
     }
 
-    /// Starts one on `directory`, and waits until it has loaded what is there.
+    /// Starts a server on `directory`, and waits until it has loaded its data.
     pub fn start_on(directory: &Path, args: &[&str]) -> Redis {
         let redis = Redis::spawn(directory, args, |_| {});
         eventually("redis-server has loaded", || {
@@ -52,7 +52,7 @@ impl Redis {
         Some(redis)
     }
 
-    /// Starts one beside a node of a cluster. The second value is where it is reached.
+    /// Starts a server in a cluster node's namespace, and also returns its endpoint.
     pub fn start_in_namespace(
         endpoint: &NodeEndpoint,
         directory: &Path,
@@ -85,14 +85,14 @@ impl Redis {
             .arg(directory)
             .args(["--enable-debug-command", "yes"])
             .args(["--repl-diskless-sync-delay", "0"])
-            // Who was cut off for long goes on where it was.
+            // Allows a partial resync even after a long disconnection.
             .args(["--repl-backlog-size", "100mb"])
             .args(args)
             .stdout(Stdio::null());
         // SAFETY: prctl is async-signal-safe and touches nothing of this process.
         unsafe {
             command.pre_exec(|| {
-                // A test that dies leaves no server behind.
+                // Kill the server if the test dies.
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 Ok(())
             });

@@ -1,11 +1,11 @@
-//! A program that tells by lines how far it is, and is told by lines how to go on.
+//! A child program that a test drives line by line, over stdin and stdout.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use super::signal;
 
-/// A running program, ended with its test.
+/// A running program; terminated when dropped.
 pub struct Script {
     child: Child,
     input: ChildStdin,
@@ -13,7 +13,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// Starts a command, which is coreutils' `timeout` with the program in question behind it.
+    /// Starts `command`, which must run the program under coreutils' `timeout`.
     pub fn start(mut command: Command) -> Script {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("coreutils' timeout runs");
@@ -26,10 +26,10 @@ impl Script {
         }
     }
 
-    /// The next line that it says.
+    /// Reads the next line of output.
     ///
     /// # Panics
-    /// When it ends instead.
+    /// If the program exits instead.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).expect("a line");
@@ -41,7 +41,7 @@ impl Script {
     }
 
     pub fn send_line(&mut self, line: &str) {
-        // In one piece.
+        // A single write.
         let line = format!("{line}\n");
         self.input.write_all(line.as_bytes()).expect("it listens");
     }
@@ -49,7 +49,7 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        // To `timeout`, which passes it on.
+        // `timeout` forwards the signal to the program.
         signal(&self.child, libc::SIGTERM);
         let _ = self.child.wait();
     }

@@ -1,4 +1,4 @@
-//! Random numbers from a seed, so that what failed can be had again.
+//! Seeded random numbers, so that failures can be reproduced.
 
 use std::fmt::Debug;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Clone)]
 pub struct SeededRng(u64);
 
-/// The seed that this variable of the environment names, or a new one.
+/// The seed in this environment variable, or a new one.
 pub fn seed_from_env(variable: &str) -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH);
     match std::env::var(variable) {

@@ -1,4 +1,4 @@
-//! A server of a test's own, alone.
+//! A standalone server for one test.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::{Node, TEST_TIMEOUT, TestClient, free_port};
 
-/// A server of this test.
+/// A single node with a temporary directory.
 pub struct Server {
     node: Option<Node>,
     port: u16,
@@ -17,9 +17,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server with this many cores and these further arguments, and waits until it
-    /// answers. The least durable level, unless `args` name another: most tests do not ask for
-    /// the disk.
+    /// Starts a server with `cores` cores and extra `args`, and waits until it serves. Durability is `low` unless
+    /// `args` set it, because most tests do not depend on the disk.
     pub fn start(cores: usize, args: &[&str]) -> Server {
         Server::create(cores, args, None)
     }
@@ -58,7 +57,7 @@ impl Server {
         self.node().process_id()
     }
 
-    /// A connection that shows every byte.
+    /// A raw RESP connection.
     pub fn client(&self) -> TestClient {
         TestClient::connect(self.port)
     }
@@ -71,7 +70,7 @@ impl Server {
         connection
     }
 
-    /// Asks the server to stop by this signal, and waits until it did.
+    /// Sends `signal`, and waits until the server has stopped.
     ///
     /// # Panics
     /// When it does not stop cleanly.
@@ -80,10 +79,10 @@ impl Server {
         self.expect_stop();
     }
 
-    /// Ends the server as a power switch for processes does.
+    /// Kills the server with SIGKILL.
     ///
     /// # Panics
-    /// When it has ended before.
+    /// If it has already exited.
     pub fn kill(&mut self) {
         self.node.take().expect("the server runs").kill();
     }
@@ -97,12 +96,12 @@ impl Server {
         node.expect_stop();
     }
 
-    /// Has the server start with these further arguments from now on.
+    /// Adds arguments for later starts.
     pub fn add_arguments(&mut self, args: &[&str]) {
         self.args.extend(args.iter().map(ToString::to_string));
     }
 
-    /// Where its data lies.
+    /// The temporary directory; the data is in its subfolder `data`.
     pub fn directory(&self) -> &Path {
         self.dir.path()
     }
@@ -113,13 +112,13 @@ impl Server {
         self.launch();
     }
 
-    /// Starts the server again, on what it left in its directory.
+    /// Starts the stopped server on its directory, with a new port.
     pub fn launch(&mut self) {
         assert!(self.node.is_none(), "the server runs");
         self.port = free_port();
         let mut node = self.spawn();
         let mut connection = node.connect();
-        // Read to its end: the server has let go of the connection then.
+        // Read to EOF, so that the server no longer counts this connection.
         let sent = connection.send(b"QUIT\r\n");
         let rest = sent.and_then(|()| connection.read_to_end());
         assert_eq!(rest.expect("a farewell"), b"+OK\r\n");
@@ -134,7 +133,7 @@ impl Server {
         Node::start_from(self.file.as_deref(), self.port, &data, &args)
     }
 
-    /// What the server wrote since it was started last.
+    /// The server's output since its last start.
     pub fn output(&self) -> String {
         self.node().output()
     }

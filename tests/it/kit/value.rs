@@ -1,4 +1,4 @@
-//! Requests and replies as they are on the wire, and how tests read them.
+//! RESP request encoding and reply values for tests.
 
 /// A reply as it came over the wire, RESP2 or RESP3.
 #[derive(Debug, Clone, PartialEq)]
@@ -11,7 +11,7 @@ pub enum Value {
     Array(Vec<Value>),
     Map(Vec<Value>),
     Set(Vec<Value>),
-    /// What comes without a request.
+    /// An out-of-band RESP3 message.
     Push(Vec<Value>),
     Double(String),
     Bool(bool),
@@ -30,7 +30,7 @@ impl Value {
         }
     }
 
-    /// The bytes of a bulk string; none of anything else.
+    /// The bytes of a bulk string; empty for other types.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Value::Bulk(bytes) => bytes,
@@ -45,12 +45,12 @@ impl Value {
         }
     }
 
-    /// Whether it is an error whose text begins so.
+    /// Whether this is an error that starts with `prefix`.
     pub fn is_error(&self, prefix: &str) -> bool {
         matches!(self, Value::Error(text) if text.starts_with(prefix))
     }
 
-    /// The elements of an array, a set, a push or a map (keys and values in turn).
+    /// The elements of an array, a set, a push or a map (alternating keys and values).
     pub fn elements(&self) -> &[Value] {
         match self {
             Value::Array(elements)
@@ -103,7 +103,7 @@ pub fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     found.map(|(_, value)| value.trim())
 }
 
-/// A reply or a message as one line: `>` before what RESP3 pushes.
+/// Formats a reply as one line. RESP3 pushes start with `>`.
 pub fn format_reply(value: &Value) -> String {
     let list = |items: &[Value]| {
         let items: Vec<String> = items.iter().map(format_reply).collect();

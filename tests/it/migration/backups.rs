@@ -1,4 +1,4 @@
-//! Backups that a node makes by itself, and a bucket as their place.
+//! Scheduled backups, and backups to an S3 bucket.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -38,14 +38,14 @@ fn scheduled_backups_are_rotated_and_restorable() {
     let info = client.run("INFO persistence").text();
     assert_eq!(field(&info, "backup_last_status"), Some("ok"), "{info}");
     node.kill();
-    // The last one may be there, with the one to go in its favour still.
+    // The kill may come after a new backup is written and before the oldest is pruned.
     assert!(
         (2..=3).contains(&names(&backups).len()),
         "{:?}",
         names(&backups)
     );
 
-    // Its newest holds what was acknowledged before.
+    // The newest backup has the acknowledged write.
     quorate(&["restore", path_str(&backups), "--dir", path_str(&restored)]).expect_success();
     let mut node = Node::start(&restored, &[]);
     assert_eq!(node.connect().run("GET key"), bulk("value"));
@@ -114,7 +114,7 @@ fn a_failed_backup_is_reported_in_info_and_metrics() {
     assert!(page.contains("\nquorate_backup_last_status 0\n"), "{page}");
 }
 
-/// A server that speaks S3, and forgets all when it ends.
+/// An in-memory S3 server (moto).
 struct MotoServer {
     process: Child,
     port: u16,
@@ -151,7 +151,7 @@ impl MotoServer {
         storage
     }
 
-    /// Sends a request, and answers what comes.
+    /// Sends a request, asserts status 200, and returns the raw response.
     fn request(&self, method: &str, path: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
         stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
@@ -163,7 +163,7 @@ impl MotoServer {
         response
     }
 
-    /// Runs `quorate` with what it needs to know of this.
+    /// Runs `quorate` with this server's endpoint and credentials.
     fn quorate(&self, args: &[&str]) -> Outcome {
         quorate_prepared(args, |command| {
             let endpoint = format!("http://127.0.0.1:{}", self.port);
@@ -183,7 +183,7 @@ impl Drop for MotoServer {
     }
 }
 
-/// Texts that do not let themselves be compressed: more than a bucket takes in one part.
+/// Writes incompressible values that together exceed one part of a multipart upload.
 fn fill(client: &mut Connection) -> Vec<Vec<u8>> {
     let mut seed = SeededRng::new(11);
     let mut texts = Vec::new();

@@ -1,10 +1,10 @@
-//! `compare` sees what a client could see, and nothing else.
+//! `quorate compare` reports exactly the differences that a client can observe.
 
 use crate::kit::{Redis, Server, TestClient};
 
 use super::quorate;
 
-/// Each database gets this on both sides, and then one difference.
+/// Run on both servers in each database, before one of `DIFFERENCES` is applied.
 const STATE: &[&str] = &[
     "SET string 1 PXAT 4000000000000",
     "HSET hash a 1 b 2",
@@ -74,7 +74,7 @@ fn every_visible_difference_is_reported() {
     let server = Server::start(3, &[]);
     let (mut theirs, mut ours) = (TestClient::connect(redis.port()), server.client());
     let [first, second] = [redis.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
-    // Other encodings, and a cached count.
+    // Different encodings and a cached HyperLogLog count are not differences.
     theirs.run(
         "CONFIG SET hash-max-listpack-entries 0 zset-max-listpack-entries 0 hll-sparse-max-bytes 0",
     );

@@ -20,7 +20,7 @@ fn cutover(source: u16, target: u16, options: &[&str]) -> Outcome {
     quorate(&[&["cutover", &source, &target], options].concat())
 }
 
-/// A node that follows the server at `port`, with its link up.
+/// Starts a node that replicates from the server at `port`, and waits until its link is up.
 pub(super) fn start_replica_of(port: u16, cores: usize, args: &[&str]) -> Server {
     let server = Server::start(cores, args);
     let mut ours = server.client();
@@ -164,10 +164,10 @@ fn one_master_of_a_redis_cluster_needs_allow_partial() {
     assert!(output.contains(&expected), "{output}");
 }
 
-/// What both mock servers were asked, each request with the server's name before it.
+/// The requests that both mock servers received, each prefixed with the server's name.
 type Requests = Arc<Mutex<Vec<String>>>;
 
-/// Changes a reply, given all requests so far. The last is the one that is answered.
+/// Alters the reply to the last request, given all requests so far.
 type Fault = fn(&[String], String) -> String;
 
 const SOURCE_INFO: &str =
@@ -222,7 +222,7 @@ fn cutover_of_mocks(hold: &str, fault: Fault) -> (Outcome, Vec<String>) {
     (outcome, requests)
 }
 
-/// Replaces text in the replies once `request` has come `times` times.
+/// Replaces `old` with `new` in the reply once `request` has been received `times` times.
 fn replace_after(
     requests: &[String],
     (request, times): (&str, usize),

@@ -5,15 +5,15 @@ use crate::kit::{Connection, SeededRng, encode};
 /// Databases that are filled.
 const DATABASES: [&str; 2] = ["0", "5"];
 
-/// Requests that are under way at once.
+/// Pipeline depth.
 const BATCH: usize = 500;
 
-/// Elements of a collection: held in one piece, and not.
+/// Collection sizes, chosen to cover both compact and large encodings.
 const SIZES: [u64; 3] = [3, 100, 1500];
 
 type Words = Vec<Vec<u8>>;
 
-/// Fills a server with about this many keys.
+/// Fills a server with about `keys` random keys.
 pub fn fill(connection: &mut Connection, seed: &mut SeededRng, keys: usize) {
     let mut commands = Vec::new();
     for database in DATABASES {
@@ -46,7 +46,7 @@ fn words(words: &[&str]) -> Words {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// A number, a short text, any bytes, or what can be compressed.
+/// A random number, short text, binary string or compressible string.
 fn element(seed: &mut SeededRng) -> Vec<u8> {
     match seed.below(16) {
         0..6 => (seed.next() as i64 >> seed.below(64))
@@ -58,7 +58,7 @@ fn element(seed: &mut SeededRng) -> Vec<u8> {
     }
 }
 
-/// The commands that make one key.
+/// Appends the commands that create one key of a random type.
 fn make_key(seed: &mut SeededRng, key: &str, commands: &mut Vec<Words>) {
     let count = match seed.below(20) {
         0 => SIZES[2],
@@ -94,7 +94,7 @@ fn score(seed: &mut SeededRng) -> Vec<u8> {
     score.to_string().into_bytes()
 }
 
-/// A stream with a group, a consumer, and entries that it was given.
+/// Appends the commands for a stream, half of the time with a group, a consumer and pending entries.
 fn make_stream(seed: &mut SeededRng, key: &str, count: u64, commands: &mut Vec<Words>) {
     for number in 1..=count {
         let id = format!("{number}-{}", seed.below(5_u64));

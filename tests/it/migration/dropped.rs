@@ -1,4 +1,4 @@
-//! Writes of a source that do not arrive are counted in replicated state, and never acknowledged.
+//! Writes from a source that cannot be applied are counted in replicated state, and never acknowledged.
 
 use std::net::TcpListener;
 
@@ -20,7 +20,7 @@ fn replicate_from_scripted_source(server: &Server) -> (TcpListener, Source) {
     (listener, source)
 }
 
-/// Writes a marker, and waits until it is applied. Returns its bytes.
+/// Writes a marker, and waits until it is applied. Returns the number of bytes sent.
 fn sync_marker(source: &mut Source, ours: &mut TestClient, marker: &str) -> usize {
     let bytes = source.write(&["SELECT 0", &format!("SET marker {marker}")]);
     eventually("the marker arrives", || {
@@ -94,7 +94,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
         assert!(text.lines().any(|found| found == line), "{line}: {text}");
     }
 
-    // From the log, then from a checkpoint.
+    // Restarts from the log, then from a checkpoint.
     for (cores, marker) in [(1, "d"), (2, "e")] {
         server.kill();
         server.launch_with_cores(cores);
@@ -121,7 +121,7 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     assert_eq!(ours.info("quorate_source_left_out"), "0");
     assert_eq!(source.highest_acknowledged(), 9000 + sent);
 
-    // So does another source.
+    // Switching to another source also resets the count.
     source.write(&["NOSUCH"]);
     sync_marker(&mut source, &mut ours, "h");
     let other = format!("REPLICAOF 127.0.0.1 {}", free_port());
@@ -245,7 +245,7 @@ fn chained_replication_starts_in_the_selected_database() {
     ]);
     let server = start_replica_of(replica.port(), 1, &[]);
     first.expect(&[("SET after 1", "OK")]);
-    // The master may be named, too: the offsets are its own.
+    // `cutover` also accepts the top-level master, because the chain shares its offsets.
     let [source, target] = [master.port(), server.port()].map(|port| format!("127.0.0.1:{port}"));
     super::quorate(&["cutover", &source, &target]).expect_success();
     server.client().expect(&[

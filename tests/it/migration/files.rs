@@ -1,4 +1,4 @@
-//! Files of `redis-server` are taken, and those that are written here are taken there.
+//! quorate imports the files of `redis-server`, and `redis-server` loads the files that quorate exports.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -18,13 +18,13 @@ fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-/// That both servers hold the same, as the program says.
+/// Asserts that `quorate compare` finds no difference between two servers.
 fn expect_same(one: u16, other: u16) {
     let compared = quorate(&["compare", &address(one), &address(other)]).expect_success();
     assert!(compared.contains("all the same"), "{compared}");
 }
 
-/// A `redis-server` with much in it, and the file that it saved.
+/// Starts a `redis-server` with random data, saved to `dump.rdb` in `directory`.
 fn populated_redis(directory: &Path, seed: u64) -> (Redis, Connection) {
     let redis = Redis::start_on(directory, &[]);
     let mut theirs = redis.connect();
@@ -75,7 +75,7 @@ fn import_filters_by_database_and_pattern() {
     assert_eq!(ours.run("DBSIZE").int(), wanted);
 }
 
-/// Carries connections to a server, and breaks the first of two behind so many bytes.
+/// Proxies two connections to `port`, and cuts the first after `bytes` bytes. Returns the proxy's port.
 fn flaky_proxy(port: u16, bytes: u64) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy_port = listener.local_addr().unwrap().port();
@@ -109,7 +109,8 @@ fn an_interrupted_import_starts_over_if_the_target_changed() {
     assert!(import_with_interruption(overwrite).contains("starting over"));
 }
 
-/// The output of the second attempt, which must complete the data.
+/// Interrupts an import, runs the command `between`, and imports again. Returns the output of the second attempt, which
+/// must complete the data.
 fn import_with_interruption(between: &str) -> String {
     let temp_dir = tempfile::tempdir().unwrap();
     let redis = Redis::start_on(temp_dir.path(), &[]);
@@ -126,7 +127,7 @@ fn import_with_interruption(between: &str) -> String {
     }
     assert_eq!(theirs.run("SAVE"), ok());
     let server = Server::start(1, &[]);
-    // The fourth batch breaks: the first is answered then.
+    // The connection breaks in the fourth batch, by which time the first is acknowledged.
     let ours = address(flaky_proxy(server.port(), 4 << 20));
     let file = temp_dir.path().join("dump.rdb");
     let import = ["import", path_str(&file), "--to", &ours];
@@ -157,7 +158,7 @@ fn import_and_restore_create_a_data_directory() {
     node.connect();
     expect_same(redis.port(), node.port);
 
-    // What is kept of backups, and what becomes of one.
+    // `--keep` prunes only quorate's backups, and the new backup can be restored.
     let (backups, restored) = (
         temp_dir.path().join("backups"),
         temp_dir.path().join("restored"),
@@ -188,7 +189,7 @@ fn a_redis_aof_is_imported() {
     );
     let mut theirs = redis.connect();
     fill(&mut theirs, &mut SeededRng::new(3), KEYS / 4);
-    // The file begins as an RDB file then, and goes on as commands.
+    // After the rewrite, the AOF is an RDB base followed by commands.
     assert!(!theirs.run("BGREWRITEAOF").is_error(""));
     crate::kit::eventually("the log was written anew", || {
         let info = theirs.run("INFO persistence").text();

@@ -139,13 +139,13 @@ fn tools_cover_all_groups() {
         expect_same();
     }
 
-    // None of this speaks against another split.
+    // The tools' commands do not count against another split.
     for (node, kind) in (0..5).flat_map(|node| [(node, "pergroup"), (node, "slotmap")]) {
         let used = cluster.info(node, "cluster", &format!("cluster_{kind}_commands"));
         assert_eq!(used, "", "node {node}");
     }
 
-    // A user without INFO is not shown one group as if it were all.
+    // Without `INFO` permission, the tool must not mistake one group for the whole cluster.
     assert_eq!(
         cluster.try_run(0, "ACL SETUSER reader on >x +@read ~*"),
         Some(ok())
@@ -248,7 +248,7 @@ fn a_schedule_prunes_the_backups_from_before_a_split() {
 
 #[test]
 fn backups_from_before_a_split_are_pruned_from_a_bucket() {
-    // Outside a `Cluster`'s network, where the bucket is.
+    // No `Cluster` here: the bucket is unreachable from its network namespace.
     let (bucket, temp_dirs) = (
         Bucket::start(),
         [(); 2].map(|()| tempfile::tempdir().unwrap()),
@@ -427,7 +427,7 @@ fn the_other_groups_are_saved_while_one_is_down() {
     ]);
     assert_contains(restored.expect_success(), &all_keys);
 
-    // A folder that cannot be written is no group that is down.
+    // `--allow-partial` tolerates a group that is down, but not an unwritable folder.
     let file = path("rdb");
     tool(
         &cluster,
@@ -516,7 +516,7 @@ fn a_redis_cluster_is_imported_into_groups() {
         });
     }
     for master in &masters {
-        // Each takes its own keys.
+        // Each master accepts only the keys in its slots.
         master.connect().pipeline(&writes).unwrap();
     }
     let (url, to) = (

@@ -1,4 +1,4 @@
-//! Files that are cut, damaged or made to harm: said where, and in little memory.
+//! Truncated, corrupt and malicious RDB files are rejected with a byte offset, in bounded memory.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -8,12 +8,12 @@ use crate::kit::{Redis, SeededRng};
 use super::data::fill;
 use super::{path_str, quorate_prepared};
 
-/// More than a small file takes, whatever it claims.
+/// Ample for a small file, whatever lengths the file declares.
 const MEMORY_MAX: u64 = 100 << 20;
 
 const ROUNDS: usize = 12;
 
-/// Reads a file that is wrong, and says at which byte it was found so.
+/// Runs `verify` on an invalid file, and returns the byte offset in the error message.
 fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
     std::fs::write(file, bytes).unwrap();
     let outcome = quorate_prepared(&["verify", path_str(file)], |command| {
@@ -31,7 +31,7 @@ fn error_offset(file: &Path, bytes: &[u8]) -> u64 {
             });
         }
     });
-    // Where it wants more memory, it does not live to say what is wrong.
+    // Exceeding the memory limit would abort the tool instead of exiting with status 1.
     let output = outcome.expect_failure();
     let at = output.split_once("byte ").map(|(_, rest)| rest);
     let digits = at.and_then(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
@@ -64,7 +64,7 @@ fn forged_lengths_allocate_no_memory() {
     let length = |length: u64| [&[0x81][..], &length.to_be_bytes()].concat();
     let record = |kind: u8, value: &[u8]| [&[kind, 1, b'k'][..], value].concat();
     let compressed = |packed: u64, unpacked: u64| {
-        // What follows says: the byte before, again and again.
+        // LZF back-references that repeat the previous byte.
         let parts = [&[0xC3][..], &length(packed), &length(unpacked), &[0, b'x']];
         [&parts.concat()[..], &[0xE0_u8, 0xFF, 0].repeat(1000)].concat()
     };

@@ -158,7 +158,7 @@ fn aof_commands_apply_on_top_of_the_rdb_preamble() {
         ));
         target.wire.run("RPUSH list a b");
     }
-    // Read in several parts, and sent in several.
+    // A list large enough to be read and sent in several parts.
     let elements: Vec<String> = (0..3000).map(|number| format!("{number:x<500}")).collect();
     let mut random = crate::kit::SeededRng::new(1);
     let noise = |_| {

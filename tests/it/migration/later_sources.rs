@@ -10,7 +10,7 @@ const BOTH: &[&str] = &[
     "MSETEX 3 a 1 b 2 ex 3 NX EX 1000",
     "MSETEX 2 a 4 b 5 XX KEEPTTL",
     "MSETEX 1 latest 1 PXAT 9223372036854775807",
-    // These have expired when the AOF is imported, but for the commands after them.
+    // These keys and fields would have expired by the time of the import, if later commands did not change their TTLs.
     "MULTI",
     "MSETEX 1 kept 1 PX 300",
     "PERSIST kept",
@@ -118,7 +118,7 @@ fn field_ttls_replicate_from_redis_and_valkey_and_survive_a_cutover() {
     }
 }
 
-/// The same for fields in the RDB file at the start of an AOF, of a small and of a large hash.
+/// Fields in an AOF's RDB base must not expire before a later `HPERSIST` is replayed. Covers a small and a large hash.
 #[test]
 fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
     let dir = tempfile::tempdir().unwrap();
@@ -133,7 +133,7 @@ fn fields_in_an_aof_base_survive_if_their_ttl_is_later_removed() {
         "HSETEX large EXAT 4102444800 FIELDS 3000 {}",
         filler.join(" ")
     ));
-    // So that the AOF has no HDEL of what expires.
+    // Keeps `HDEL`s for expired fields out of the AOF.
     theirs.run("DEBUG SET-ACTIVE-EXPIRE 0");
     for key in ["small", "large"] {
         theirs.run(&format!("HSETEX {key} EX 5 FIELDS 2 kept 1 gone 2"));

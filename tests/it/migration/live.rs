@@ -1,4 +1,4 @@
-//! A running Redis is followed, and clients move over without a write lost.
+//! Live migration: quorate replicates from a running Redis, and clients cut over without losing a write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -15,15 +15,15 @@ use super::{quorate, quorate_prepared};
 
 const WRITERS: usize = 4;
 
-/// Writes of each writer before it is cut off, and before clients move.
+/// Writes per writer before each step: link loss, leader transfer and cutover.
 const WRITES: u64 = 100;
 
 const KEYS: usize = 500;
 
-/// Between two writes of a writer: a debug build on a busy machine has to keep up.
+/// Delay between a writer's writes, so that a debug build on a busy machine keeps up.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// How long a reply takes that is not held back.
+/// Long enough for any reply that `CLIENT PAUSE` does not hold back.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(300);
 
 fn phase(ours: &mut Connection) -> String {
@@ -34,7 +34,7 @@ fn phase(ours: &mut Connection) -> String {
 pub(super) fn replicate_from(ours: &mut Connection, port: u16) {
     let line = format!("REPLICAOF 127.0.0.1 {port}");
     let reply = ours.run(&line);
-    // What is there goes away, so it is asked for twice.
+    // `REPLICAOF` discards existing data, so a non-empty node wants it repeated as confirmation.
     if reply.is_error("") {
         assert_eq!(ours.run(&line), ok(), "behind {reply:?}");
     }
@@ -58,7 +58,7 @@ fn replicaof_syncs_from_redis_until_no_one() {
         let refused = ours.run("SET mine 1");
         assert!(refused.is_error("READONLY"), "{refused:?}");
 
-        // The source knows how far its follower is.
+        // The node acknowledges its offset, so `WAIT` works on the source.
         theirs.run("SPOP key:1");
         theirs.run("SETEX short 1 gone");
         assert_eq!(theirs.run("WAIT 1 20000").int(), 1);
@@ -149,14 +149,14 @@ impl Writer {
         }
     }
 
-    /// How many of its numbers were acknowledged.
+    /// Stops the writer. Returns its list's key and the number of acknowledged writes.
     fn stop(self) -> (String, u64) {
         self.stopped.store(true, SeqCst);
         (self.list, self.thread.join().expect("a writer that ends"))
     }
 }
 
-/// Writes a number in one of several ways, and says if that was acknowledged.
+/// Appends a number by a plain command, a script or a transaction. Returns whether it was acknowledged.
 fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) -> bool {
     let push = format!("RPUSH {list} {number}");
     let script = format!("EVAL return(redis.call('RPUSH',KEYS[1],ARGV[1])) 1 {list} {number}");
@@ -179,7 +179,7 @@ fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) 
         let reply = loop {
             match redis.reply() {
                 Ok(reply) => break reply,
-                // Held back; whoever is told to move does not wait for it.
+                // The source is paused; a stopped writer abandons the reply.
                 Err(_) if stopped.load(SeqCst) => return false,
                 Err(_) => {}
             }
@@ -189,7 +189,7 @@ fn write(redis: &mut Connection, list: &str, number: u64, stopped: &AtomicBool) 
     true
 }
 
-/// Clients write to a Redis, are told to move, and find here all that was acknowledged.
+/// Cuts over from Redis while clients write, and checks that the cluster has every acknowledged write.
 fn cut_over_under_load(rounds: usize) {
     let temp_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::of_three(&[]);
@@ -243,7 +243,7 @@ fn cut_over_under_load(rounds: usize) {
             let found: Vec<String> = found.elements().iter().map(Value::text).collect();
             let all = (1..=found.len()).map(|number| number.to_string());
             assert!(found.iter().cloned().eq(all), "{list}: {found:?}");
-            // The last one may have been carried out without its reply being seen.
+            // The last write may have been applied without its reply being seen.
             let unacknowledged = (found.len() as u64).checked_sub(acknowledged);
             assert!(
                 unacknowledged.is_some_and(|unacknowledged| unacknowledged < 2),
@@ -256,7 +256,6 @@ fn cut_over_under_load(rounds: usize) {
     }
 }
 
-/// How often a Redis has sent all of its data.
 fn full_sync_count(theirs: &NodeEndpoint) -> String {
     let info = theirs.open(TEST_TIMEOUT).unwrap().run("INFO stats").text();
     field(&info, "sync_full").expect("Redis counts them").into()

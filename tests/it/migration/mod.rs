@@ -1,4 +1,4 @@
-//! Data that moves between `redis-server` and here: as files, and live.
+//! Migration between `redis-server` and quorate, by files and by live replication.
 
 mod backups;
 mod buckets;
@@ -26,36 +26,27 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use crate::kit::program;
 
-/// How one of the programs beside the server ended.
+/// The exit status and output of a command-line tool.
 struct Outcome {
     status: ExitStatus,
-    /// What it said, on both ways.
+    /// Stdout, then stderr.
     output: String,
 }
 
 impl Outcome {
-    /// What it said.
-    ///
-    /// # Panics
-    /// When it failed.
+    /// Asserts that the tool succeeded, and returns its output.
     fn expect_success(self) -> String {
         assert!(self.status.success(), "{}", self.output);
         self.output
     }
 
-    /// What it said.
-    ///
-    /// # Panics
-    /// When it did not fail.
+    /// Asserts that the tool exited with status 1, and returns its output.
     fn expect_failure(self) -> String {
         assert_eq!(self.status.code(), Some(1), "{}", self.output);
         self.output
     }
 
-    /// Its output.
-    ///
-    /// # Panics
-    /// Unless it finished and left something out.
+    /// Asserts that the tool exited with status 3 (finished, but skipped some data), and returns its output.
     fn expect_incomplete(self) -> String {
         assert_eq!(self.status.code(), Some(3), "{}", self.output);
         self.output

@@ -1,4 +1,4 @@
-//! A Redis follows a node: all data, then every change, whatever is asked of the node.
+//! Redis as a replica of quorate: the full sync, then the command stream, under a random workload.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use super::quorate;
 
 const CLIENTS: u64 = 3;
 
-/// Steps of each client, before the link is cut and behind that.
+/// Steps per client, both before and after the link is cut.
 const STEPS: usize = 300;
 
 const KEYS: usize = 200;
 
-/// Commands of all families. A letter in capitals stands for one of a few keys, `m` for a member, `[m` for a bound that is
-/// one, `n` for a small number; anything else for itself. Some are refused, as keys come to hold something else.
+/// Command templates from all families. A single capital letter stands for one of a few keys, `m` for a member, `[m`
+/// for a lexicographic bound, and `n` for a small number; other words are literal. Some commands fail, as keys change.
 const TEMPLATES: &[&str] = &[
     "SET S m",
     "SET S m EX 1000",
@@ -111,7 +111,7 @@ fn random_command(seed: &mut SeededRng) -> Vec<String> {
     words.collect()
 }
 
-/// Clients that ask for anything, each some transactions too.
+/// Runs concurrent clients that send random commands, some in transactions.
 fn run_random_clients(port: u16, first_seed: u64) {
     std::thread::scope(|scope| {
         for client in 0..CLIENTS {
@@ -146,7 +146,7 @@ fn info(connection: &mut Connection, section: &str, name: &str) -> String {
     field(&info, name).unwrap_or_default().into()
 }
 
-/// Waits until the node says that its one replica has everything.
+/// Waits until the node reports that its only replica has caught up.
 fn await_equal_offsets(ours: &mut Connection) {
     eventually("the replica has everything", || {
         let info = ours.run("INFO replication").text();
@@ -164,11 +164,11 @@ fn expect_equal(ours: u16, theirs: u16) {
     }
 }
 
-/// Replaces all functions by themselves, as Redis 7.2 dumps them.
+/// Dumps all functions and restores them from a payload with Redis 7.2's RDB version.
 fn restore_functions_of_a_later_redis(ours: &mut Connection) {
     let dumped = ours.run("FUNCTION DUMP");
     let (content, _) = dumped.bytes().split_last_chunk::<10>().expect("a payload");
-    // No checksum was taken.
+    // A zero checksum means that none was computed.
     let payload = [content, &[11, 0], &[0; 8]].concat();
     let restore = [&b"FUNCTION"[..], b"RESTORE", &payload, b"FLUSH"];
     assert_eq!(ours.call(&restore).unwrap(), ok());
@@ -196,7 +196,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
             "{functions:?}"
         );
         restore_functions_of_a_later_redis(&mut ours);
-        // Where scores differ, each server has its own notion of what lies between.
+        // With unequal scores, a lexicographic range is implementation-defined.
         for (line, reply) in [
             ("ZADD mixed 1 b 2 c 3 a", 3),
             ("ZREMRANGEBYLEX mixed [b [c", 2),
@@ -209,7 +209,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
         expect_equal(server.port(), redis.port());
         assert_eq!(theirs.run("FUNCTION LIST"), functions);
 
-        // It misses something, and is sent no more than that.
+        // After a lost link, the replica gets a partial resync.
         let saves = info(&mut ours, "persistence", "rdb_saves");
         assert_eq!(ours.run("CLIENT KILL TYPE replica"), Value::Int(1));
         run_random_clients(server.port(), 100);
@@ -225,12 +225,12 @@ fn a_redis_replica_stays_equal_under_random_commands() {
         for line in ["MULTI", "HSET fields a 1", expiring, "SET beside 1", "EXEC"] {
             assert!(!ours.run(line).is_error(""), "{line}");
         }
-        // It may not know that fields expire, but has all else.
+        // The replica may not support field expiry, but must get the rest of the transaction.
         await_equal_offsets(&mut ours);
         assert_eq!(theirs.run("HGET fields a"), bulk("1"));
         assert_eq!(theirs.run("GET beside"), bulk("1"));
 
-        // It stands on its own.
+        // Promotes the replica.
         assert_eq!(theirs.run("REPLICAOF NO ONE"), ok());
         assert_eq!(theirs.run("SET own 1"), ok());
         eventually("it has left", || {
@@ -253,7 +253,7 @@ fn a_quorate_replica_stays_equal_under_random_commands() {
     expect_equal(source.port(), copy.port());
 }
 
-/// A replica that reads nothing, once it was sent all data.
+/// Connects as a replica that stops reading once the snapshot starts to arrive.
 fn stalled_replica(port: u16) -> Connection {
     let mut replica = Connection::open(port, TEST_TIMEOUT).unwrap();
     for line in ["REPLCONF listening-port 1", "REPLCONF capa eof capa psync2"] {
@@ -276,7 +276,7 @@ fn a_slow_replica_is_disconnected() {
     let replicas = |ours: &mut Connection| info(ours, "replication", "connected_slaves");
     let mut stalled = stalled_replica(server.port());
     assert_eq!(replicas(&mut ours), "1");
-    // It is not too slow before it has been sent more than the limit.
+    // Writes more than the output buffer limit.
     let value = "x".repeat(100_000);
     for _ in 0..60 {
         assert_eq!(ours.call(&["SET", "key", &value]).unwrap(), ok());
@@ -296,7 +296,7 @@ fn a_redis_replicates_from_any_node_of_a_cluster() {
     let mut cluster = Cluster::of_three(&[]);
     let temp_dir = tempfile::tempdir().unwrap();
     let node = cluster.follower();
-    // It knows one address, behind which another node stands once this one is gone.
+    // Redis uses one fixed address, which is forwarded to another node once this one dies.
     let forwarder = Forwarder::start(&cluster, node);
     let (redis, theirs) =
         Redis::start_in_namespace(&cluster.endpoint(node), temp_dir.path(), |command| {

@@ -1,4 +1,4 @@
-//! A backup carries users and cluster-wide settings; nothing else does.
+//! Backups include users and cluster-wide settings; exports do not.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -63,7 +63,7 @@ fn log_in(node: &Node) -> Connection {
     found.unwrap()
 }
 
-/// Restores a backup, and expects the same answers at the first start and at the second.
+/// Restores a backup, and checks the replies to `QUERIES` after the first start and after a restart.
 fn expect_restored(file: &Path, expected: &[Value]) {
     let mode = file.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "{mode:o}");
@@ -104,7 +104,7 @@ fn a_backup_restores_users_and_settings() {
     let redis = Redis::start_on(temp_dir.path(), &[]);
     assert_eq!(redis.connect().run("GET key"), bulk("value"));
 
-    // The next backup may have begun before the setup; the one after it has not.
+    // The next backup may have started before the setup, so wait for two.
     for _ in 0..2 {
         let before = newest(&scheduled);
         eventually("a backup is made", || newest(&scheduled) > before);
@@ -238,7 +238,7 @@ fn backups_are_rejected_during_a_full_sync() {
         backup(server.port(), &folder, &[]).status.success()
     });
 
-    // The restored node stands on its own.
+    // The restored node is not a replica.
     let directory = temp_dir.path().join("restored");
     quorate(&["restore", path_str(&folder), "--dir", path_str(&directory)]).expect_success();
     let mut node = Node::start(&directory, &[]);

@@ -71,7 +71,7 @@ fn blocked_clients_are_disconnected_and_transactions_aborted() {
             );
         }
 
-        // A promotion disturbs nobody.
+        // A promotion affects no client.
         reader.send("XREAD BLOCK 0 STREAMS s $\r\n");
         eventually("it is blocked", || control.info("blocked_clients") == "1");
         writer.expect(&[("MULTI", "OK")]);

@@ -1,5 +1,5 @@
-//! Random data goes in and out by every route, and code that shares nothing with the product
-//! compares it: `round_trip/main.py`. `ROUND_TRIP_SEED` chooses other data.
+//! Imports and exports random data by every route. An independent implementation, `round_trip/main.py`, compares the
+//! results. `ROUND_TRIP_SEED` selects the data.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A server that `scripts/install` pins by this name. Skips the test where it is missing.
+/// The path of a server version that `scripts/install` pins. Skips the test if it is missing.
 fn pinned(name: &str) -> Option<PathBuf> {
     let server = root().join(format!(".cache/servers/{name}/bin/redis-server"));
     if !server.exists() {

@@ -17,7 +17,7 @@ pub struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The parts of the last upload.
     pub parts: Vec<Vec<u8>>,
-    /// Requests that came as to a proxy.
+    /// The number of requests that addressed this server as a proxy.
     pub proxied: usize,
 }
 
@@ -38,7 +38,7 @@ impl Bucket {
         let (state, tls) = (bucket.state.clone(), server_config(&bucket.certificates));
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                // A client that distrusts the certificate breaks off.
+                // A client that distrusts the certificate aborts the handshake.
                 let _ = accept(&socket, &tls, &state);
             }
         });

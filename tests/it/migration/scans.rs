@@ -22,7 +22,7 @@ fn a_server_without_psync_is_imported_over_tls() {
     fill(&mut redis.connect(), &mut SeededRng::new(11), 200);
     let mut theirs = TestClient::connect(redis.port());
     theirs.call(&["FUNCTION", "LOAD", LIBRARY]);
-    // More than one part of an RDB value.
+    // A value large enough to be read in several parts.
     theirs.run("CONFIG SET rdbcompression no");
     let members: Vec<String> = (0..3000).map(|member| format!("{member:0500}")).collect();
     theirs.run(&format!("SADD large {}", members.join(" ")));
@@ -130,7 +130,7 @@ fn all_masters_of_a_cluster_are_copied_and_compared() {
     );
     let output = quorate(&["import", &url, "--to", &to]).expect_incomplete();
     assert!(output.contains("being migrated"), "{output}");
-    // Its slot is the second master's.
+    // The second master owns this key's slot.
     assert_eq!(wires[1].run("SET foo 1"), ok());
     assert!(
         quorate(&["compare", &url, &to])

@@ -1,4 +1,4 @@
-//! Sources that a test plays itself: what a Redis does rarely, and what one that means harm might do.
+//! Replication from a mock source, to cover rare and malicious input.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,15 +8,15 @@ use crate::kit::{Connection, Server, TEST_TIMEOUT, bulk, encode, eventually, fie
 /// An RDB file without keys.
 const EMPTY: &[u8] = b"REDIS0009\xFF\0\0\0\0\0\0\0\0";
 
-/// A source that has accepted who follows it.
+/// The source's end of a replication link.
 pub(super) struct Source {
     stream: TcpStream,
-    /// What was asked for last: `PSYNC` with what stands behind it.
+    /// The replica's `PSYNC` command, with its arguments.
     psync_args: Vec<String>,
 }
 
 impl Source {
-    /// Answers the greeting of the next follower.
+    /// Accepts the next replica and completes its handshake up to `PSYNC`.
     pub fn accept(listener: &TcpListener) -> Source {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
@@ -51,8 +51,8 @@ impl Source {
         self.send(&file);
     }
 
-    /// The highest offset in the unread acknowledgements, at least one of which was sent after this call began.
-    /// Asking for that one would change the offset, so it waits for the periodic one.
+    /// Waits for the next periodic acknowledgement, and returns the highest offset among all unread ones. Requesting
+    /// one with `GETACK` would change the offset.
     pub fn highest_acknowledged(&mut self) -> usize {
         let mut bytes = Vec::new();
         self.stream.set_nonblocking(true).unwrap();
@@ -79,7 +79,7 @@ impl Source {
         self.stream.write_all(bytes).unwrap();
     }
 
-    /// Sends commands. Answers how many bytes they are.
+    /// Sends commands, and returns their size in bytes.
     pub fn write(&mut self, lines: &[&str]) -> usize {
         let mut bytes = Vec::new();
         for line in lines {
@@ -107,13 +107,13 @@ fn replication_survives_unusual_and_forbidden_commands() {
     let sent = source.write(&[
         "SELECT 0",
         "XADD stream 1-1 a 1",
-        // It is past here, and the source has prolonged it in time.
+        // This time has already passed on the replica, but the source extended the TTL before it expired.
         "PEXPIREAT stream 1000",
         "XADD stream 2-1 a 2",
         "PEXPIREAT stream 4000000000000",
         "PUBLISH channel text",
         "EVAL return(redis.call('SET',KEYS[1],1)) 1 written",
-        // None of its business.
+        // Commands that a source may not run.
         "ACL SETUSER intruder on nopass +@all ~*",
         "REPLICAOF 127.0.0.1 1",
         "__EXEC x",
@@ -127,10 +127,10 @@ fn replication_survives_unusual_and_forbidden_commands() {
     assert_eq!(client.run("GET written"), bulk("1"));
     assert_eq!(client.run("DBSIZE").int(), 3);
     assert_eq!(client.run("ACL USERS").elements().len(), 1);
-    // Refused were the three that are none of its business, and one of a database that is not here.
+    // Dropped: the three forbidden commands, and the write to a database that does not exist.
     assert_eq!(info(&mut client, "quorate_source_left_out"), "4");
 
-    // Clients read, in transactions as well; a Sentinel that knows the source changes nothing.
+    // Reads work, also in transactions. A Sentinel's `SLAVEOF` inside `MULTI` is rejected.
     for line in ["MULTI", "GET last", "GET written"] {
         assert!(!client.run(line).is_error(""));
     }
@@ -139,7 +139,7 @@ fn replication_survives_unusual_and_forbidden_commands() {
     assert!(client.run("SLAVEOF 127.0.0.1 1").is_error("ERR"));
     client.run("DISCARD");
 
-    // Another server has taken over its history.
+    // After a failover, the source continues under a new replication id.
     drop(source);
     let mut source = Source::accept(&listener);
     assert_eq!(

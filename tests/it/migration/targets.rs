@@ -1,4 +1,4 @@
-//! Exports and replicas get the RDB types that they read, and whatever they cannot hold is named.
+//! Exports and replicas get RDB types that the target can load, and anything it cannot store is reported.
 
 use std::io::Read;
 use std::path::Path;
@@ -15,7 +15,7 @@ const EXPIRES_AT_MS: i64 = 4_000_000_000_000;
 
 const FIELDS: i64 = 1200;
 
-/// Words of a field's value with which the hash is more than the reader takes in one part.
+/// Field size in 16-byte words, large enough that the hash is read in several parts.
 const LARGE_FIELD_WORDS: usize = 64;
 
 const LIBRARY: &str = "#!lua name=answers\nredis.register_function('one', function() return 1 end)";
@@ -42,7 +42,7 @@ pub(super) fn run_all(connection: &mut Connection, lines: &[&str]) {
     }
 }
 
-/// A value for each capability that servers differ in.
+/// Writes a value for each capability that differs between server versions.
 fn fill(connection: &mut Connection, words: usize) {
     let mut seed = SeededRng::new(1);
     run_all(connection, STREAM);
@@ -65,7 +65,7 @@ fn entry(map: &Value, name: &str) -> Value {
     found.unwrap_or_else(|| panic!("no {name} in {map:?}"))[1].clone()
 }
 
-/// What a server keeps besides values.
+/// The metadata that a server can store. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Fidelity {
     Values,

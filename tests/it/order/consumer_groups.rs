@@ -1,5 +1,5 @@
-//! Consumers of a group under many connections: what is acknowledged went to one of them, once and in its order,
-//! and what another took over went to nobody else.
+//! Concurrent consumers of a stream group: new entries are delivered in order, and each entry is acknowledged by
+//! exactly one consumer, even if it was claimed.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -11,10 +11,10 @@ const CONSUMERS: usize = 6;
 const PRODUCERS: usize = 3;
 const ENTRIES: usize = 400;
 
-/// An entry that a consumer was given: its id, and how often it had been delivered where it was taken over.
+/// An entry's id and, if it was claimed, its previous delivery count.
 type DeliveredEntry = (String, i64);
 
-/// What a reply of `XREADGROUP` on one stream gives.
+/// Parses an `XREADGROUP` reply for one stream.
 fn entries(reply: &Value) -> Vec<DeliveredEntry> {
     let Value::Array(streams) = reply else {
         return Vec::new();
@@ -35,7 +35,7 @@ fn produce(server: &Server) {
     }
 }
 
-/// Works until nothing comes any more. Some entries it leaves to whoever takes them over.
+/// Consumes until a read times out, and returns the entries it acknowledged. Leaves some pending, to be claimed.
 fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
     let (mut wire, mut seed) = (server.client(), SeededRng::new(number as u64));
     let read = format!("XREADGROUP GROUP g c{number} COUNT 7 BLOCK 900 CLAIM 300 STREAMS jobs >");
@@ -49,7 +49,7 @@ fn consume(server: &Server, number: usize) -> Vec<DeliveredEntry> {
             if seed.below(10) == 0 {
                 continue;
             }
-            // Too late where it was taken over meanwhile, and done by somebody else.
+            // Returns 0 if another consumer has claimed and acknowledged the entry meanwhile.
             if wire.run(&format!("XACK jobs g {id}")).int() == 1 {
                 acked.push((id, deliveries));
             }

@@ -1,5 +1,4 @@
-//! Transactions over several shards under many connections: strictly serializable, as `adya`
-//! checks it.
+//! Checks with `adya` that concurrent cross-shard transactions are strictly serializable.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,10 @@ use crate::kit::{SeededRng, Server, TestClient, Value};
 
 const CONNECTIONS: u64 = 6;
 
-/// Transactions in which a generation of keys is used.
+/// The number of transactions before the workload moves on to new keys.
 const TRANSACTIONS_PER_GENERATION: u64 = 60;
 
-/// Transactions after which a history is long enough: what adya derives from registers grows with
-/// the square of it.
+/// Limits the history's length, because adya's register analysis is quadratic in it.
 const TRANSACTIONS_MAX: u64 = 2500;
 
 fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
@@ -25,13 +23,13 @@ fn expect_anomaly(events: &[Event], workload: Workload, what: &str) {
     assert_eq!(report.valid, Valid::False, "{what} went unseen");
 }
 
-/// Does a transaction's parts, the last one's reply last. `None` where what it watched was changed.
+/// Runs a transaction, and returns its operations with their results. Returns `None` if a watched key changed.
 fn run(wire: &mut TestClient, parts: &[MicroOp], seed: &mut SeededRng) -> Option<Vec<MicroOp>> {
     if let [part] = parts {
         let reply = wire.run(&command(part));
         return Some(vec![with_result(part, &reply)]);
     }
-    // Read beforehand, and the rest only if that still holds.
+    // Sometimes runs the first read under `WATCH`, before `MULTI`.
     let watched = match parts[0] {
         MicroOp::List(key, _) if seed.below(3) == 0 => Some(key),
         _ => None,
@@ -98,7 +96,7 @@ fn record(server: &Server, workload: Workload, duration: Duration) -> Vec<Event>
     recorder.into_events()
 }
 
-/// Place of the invocation that belongs to the completion at `at`.
+/// The index of the invocation that belongs to the completion at index `at`.
 fn invocation_of(events: &[Event], at: usize) -> usize {
     let process = events[at].process;
     events[..at]
@@ -107,8 +105,8 @@ fn invocation_of(events: &[Event], at: usize) -> usize {
         .expect("what completes was invoked")
 }
 
-/// Takes the last element from a list that was read, though its append was acknowledged before the
-/// read was asked for.
+/// Injects a stale read: removes the last element from a list read, although its append was acknowledged before the
+/// read was invoked.
 fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for at in (0..events.len()).rev() {
@@ -126,7 +124,7 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
         let known = events[..invoked_at]
             .iter()
             .any(|one| one.kind == Kind::Ok && one.parts.contains(&append));
-        // Somebody else must have read it in full: that is how the order of the list is known.
+        // Another read must have seen the element, so that the checker can infer the list's order.
         let full = events.iter().enumerate().any(|(other, one)| {
             other != at
                 && one.kind == Kind::Ok
@@ -144,8 +142,7 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
     panic!("no read of a list behind its last append");
 }
 
-/// Splits an MSET: a read of two of its keys answers the one as written and the other as it was
-/// before.
+/// Injects a torn `MSET`: a read sees one of its keys written and another still missing.
 fn with_a_torn_write(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for at in 0..events.len() {

@@ -1,4 +1,4 @@
-//! One key as a register, counter and lock at once: what `porcupine` holds a history of it against.
+//! The `porcupine` model of one key that is used as a register, counter and lock.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use crate::kit::{SeededRng, Value};
 
-/// What was done to a key, and what came back where it is known.
+/// An operation on a key, with its result if known.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyOp {
     Set(i64),
     Get(Option<i64>),
     Incr(Option<i64>),
-    /// Whether it was there.
+    /// Whether the key existed.
     Del(Option<bool>),
-    /// Whether it was set.
+    /// The value, and whether it was set.
     SetNx(i64, Option<bool>),
 }
 
-/// One key.
+/// The sequential specification of one key.
 #[derive(Clone, Debug)]
 pub struct KeyModel;
 
-/// Which one: its generation and its number in it.
+/// Identifies a key by its generation and its number within that generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KeyId(pub u64, pub usize);
 
@@ -63,8 +63,8 @@ fn key_id(one: &Operation<KeyModel>) -> KeyId {
     one.metadata.expect("every operation is of a key")
 }
 
-/// Something to do with a key: the command, and what it is while its reply is not known. `value`
-/// is no other's, nor to be met by counting up from another's.
+/// Returns a random command and its operation, without a result. `value` must be unique, and out of reach of increments
+/// from other values.
 pub fn random_op(seed: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyOp) {
     let key = format!("register:{}:{}", name.0, name.1);
     match seed.below(10) {
@@ -76,7 +76,7 @@ pub fn random_op(seed: &mut SeededRng, name: KeyId, value: i64) -> (String, KeyO
     }
 }
 
-/// What was done, as the reply says.
+/// Fills in the operation's result from the reply.
 pub fn with_result(invoked: &KeyOp, reply: &Value) -> KeyOp {
     match (invoked, reply) {
         (KeyOp::Set(value), Value::Simple(_)) => KeyOp::Set(*value),
@@ -115,7 +115,7 @@ pub fn expect_linearizable(history: &[Operation<KeyModel>]) {
     panic!("not linearizable");
 }
 
-/// Makes one read stale: it answers what was written over before it was asked.
+/// Injects a stale read: it returns a value that was overwritten before the read was invoked.
 pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
     let set = |one: &Operation<KeyModel>| match one.op {

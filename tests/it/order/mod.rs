@@ -1,16 +1,15 @@
-//! The order of things: what one connection may rely on, and what many may.
+//! Ordering and consistency guarantees, for one connection and for many.
 //!
-//! - `pipeline`: random requests of one connection, exact replies from a sequential model.
-//! - `session`: what belongs to a connection stays in its place, and nothing is lost by a restart.
+//! - `pipeline`: replies to one connection's random requests match a sequential model exactly.
+//! - `session`: connection state changes in request order, and a restart loses nothing.
 //! - `registers`: single keys under many connections are linearizable (checked by `porcupine`).
-//! - `consumer_groups`: each entry of a stream is done once, by one consumer of its group.
-//! - `histories`: transactions over several shards under many connections are strictly
-//!   serializable (checked by `adya`).
+//! - `consumer_groups`: each stream entry is acknowledged once, by one consumer of its group.
+//! - `histories`: cross-shard transactions under many connections are strictly serializable (checked by `adya`).
 //!
-//! `key` and `transaction` are what the last two do and check; `cluster` does it under faults.
+//! `key` and `transaction` hold the workloads and checkers of `registers` and `histories`; `cluster` reuses them under
+//! faults.
 //!
-//! Each also shows that its checker bites: a history into which a stale read or half a transaction
-//! was written is refused.
+//! Both tests also verify their checker: it must reject a history with an injected stale read or partial transaction.
 
 mod consumer_groups;
 mod histories;
@@ -23,7 +22,8 @@ pub mod transaction;
 
 use crate::kit::Server;
 
-/// The layouts that an order has to hold on: one shard, three and a core for Raft, four that share.
+/// Runs `test` on three layouts: one shard; three shards and a dedicated Raft core; four shards, one of which shares
+/// its core with Raft.
 fn on_each_layout(args: &[&str], test: impl Fn(&Server)) {
     for (cores, placement) in [(1, "auto"), (4, "dedicated"), (4, "shared")] {
         let mut args = args.to_vec();

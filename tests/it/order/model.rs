@@ -1,4 +1,4 @@
-//! What one connection sees of a server that it has to itself: the plainest thing that can be said.
+//! A minimal sequential model of a server with a single connection.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ enum StoredValue {
 
 type DbKey = (usize, String);
 
-/// The server and the connection in one.
+/// The state of both the server and the connection.
 #[derive(Default)]
 pub struct Model {
     keys: HashMap<DbKey, StoredValue>,
@@ -36,7 +36,7 @@ impl Model {
         !self.watched.is_empty()
     }
 
-    /// Runs a request. The words are right for the command.
+    /// Runs a request, which must be syntactically valid.
     pub fn run(&mut self, words: &[String]) -> Value {
         let name = words[0].as_str();
         match name {
@@ -165,7 +165,7 @@ impl Model {
             }
             "INCR" => {
                 let text = self.text(key)?.unwrap_or("0".into());
-                // As Redis writes numbers itself: `092` is none.
+                // Redis accepts only canonical integers, so not `092`.
                 let number = text
                     .parse()
                     .ok()

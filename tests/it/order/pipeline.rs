@@ -1,10 +1,10 @@
-//! Random requests of one connection in deep pipelines: the replies of a sequential model.
+//! Compares the replies to deep random pipelines on one connection with a sequential model.
 
 use super::model::Model;
 use super::on_each_layout;
 use crate::kit::{SeededRng, Server, Value, command};
 
-/// Requests as words. `k` is a key, `v` a value; few keys, so that requests meet.
+/// Request templates: `k` is a key, `j` a destination key, `v` a value. There are few keys, so requests conflict.
 const REQUESTS: &[&str] = &[
     "GET k",
     "GET k",
@@ -49,7 +49,7 @@ fn request(seed: &mut SeededRng) -> Vec<String> {
         .split(' ')
         .map(|word| match word {
             "k" => key(seed, 9),
-            // Not the key before it: RENAME and COPY to itself are another story.
+            // Never the source key: the model does not cover `RENAME` or `COPY` onto itself.
             "j" => format!("other:{}", seed.below(3)),
             "v" => match seed.below(3) {
                 0 => seed.below(100).to_string(),
@@ -61,7 +61,7 @@ fn request(seed: &mut SeededRng) -> Vec<String> {
         .collect()
 }
 
-/// The next request, with what surrounds transactions.
+/// The next request, which may also be a transaction command or `SELECT`.
 fn next(seed: &mut SeededRng, model: &Model) -> Vec<String> {
     let one = |word: &str| vec![word.to_string()];
     if model.is_queueing() {
@@ -82,7 +82,7 @@ fn next(seed: &mut SeededRng, model: &Model) -> Vec<String> {
         4 => vec!["SELECT".to_string(), seed.below(3).to_string()],
         _ => {
             let words = request(seed);
-            // A flush changes what is watched and not there, which Redis sees otherwise.
+            // No flush while watching: unlike in Redis, it also invalidates watches on missing keys.
             if words[0] == "FLUSHDB" && (model.is_watching() || seed.below(4) > 0) {
                 one("MULTI")
             } else {
@@ -103,7 +103,7 @@ fn run_seed(server: &Server, number: u64) {
         let mut bytes = Vec::new();
         for _ in 0..depth {
             let mut words = next(&mut seed, &model);
-            // Within a transaction a flush would hit what is watched just as well.
+            // A queued flush could affect watched keys in the same way.
             if model.is_queueing() && words[0] == "FLUSHDB" {
                 words = vec!["DBSIZE".to_string()];
             }

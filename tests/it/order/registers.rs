@@ -1,4 +1,4 @@
-//! Single keys under many connections: linearizable, as `porcupine` checks it.
+//! Checks with `porcupine` that concurrent operations on single keys are linearizable.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::kit::{SeededRng, Server};
 const CONNECTIONS: u64 = 6;
 const KEYS: usize = 5;
 
-/// One connection's part: what it did, until `end`.
+/// Runs random operations on one connection until `end`, and returns their history.
 fn run_client(
     server: &Server,
     number: u64,
@@ -25,7 +25,7 @@ fn run_client(
     let mut done = Vec::new();
     while Instant::now() < end {
         let name = KeyId(0, seed.below(KEYS));
-        // Told apart by who wrote it and when.
+        // Unique per connection and operation.
         let value = (number as i64) << 40 | (done.len() as i64) << 16;
         let (words, invoked) = random_op(&mut seed, name, value);
         let call_time = started.elapsed().as_nanos() as i64;
@@ -55,7 +55,7 @@ fn record(server: &Server, duration: Duration) -> Vec<Operation<KeyModel>> {
     })
 }
 
-/// Makes two increments answer the same: one of them was lost.
+/// Injects a lost update by lowering the result of the last increment.
 fn with_a_lost_increment(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyModel>> {
     let mut history = history.to_vec();
     let mut ops = history.iter_mut().map(|one| &mut one.op).rev();

@@ -1,11 +1,11 @@
-//! A connection's own state between its commands, and what it finds behind a restart.
+//! Connection state across commands, and what the first reads after a restart see.
 
 use std::time::Duration;
 
 use super::on_each_layout;
 use crate::kit::{Server, Value, bulk, command, error, eventually, integer, ok};
 
-/// Commands that go by a level of their own, or whose reply is left out, have no place within MULTI.
+/// For example, commands that set their own durability or suppress a reply.
 #[test]
 fn a_command_forbidden_in_multi_aborts_only_the_transaction() {
     on_each_layout(&[], |server| {
@@ -53,7 +53,7 @@ fn a_queued_unwatch_does_not_prevent_an_abort() {
     });
 }
 
-/// In one pipeline: UNWATCH comes while the watched keys' versions are still on their way.
+/// In a pipeline, `UNWATCH` arrives while the watched keys' versions are still being fetched.
 #[test]
 fn unwatch_and_discard_cancel_an_in_flight_watch() {
     on_each_layout(&[], |server| {
@@ -85,8 +85,8 @@ fn a_discarded_transaction_selects_no_database() {
     });
 }
 
-/// Reads begin when every shard has run all of the log, not when all of it was handed out. Commands
-/// over shards hold the shards up on the way.
+/// Reads must wait until every shard has applied the whole log, not just received it. The cross-shard commands slow the
+/// replay down.
 #[test]
 fn the_first_read_after_a_restart_sees_the_last_write() {
     for cores in [1, 4] {

@@ -1,4 +1,4 @@
-//! Random transactions over several keys, and what came back of them.
+//! Generates random multi-key transactions and records their results.
 
 use std::sync::Mutex;
 
@@ -7,12 +7,11 @@ use adya::{Valid, Workload};
 use crate::history::{Event, Kind, MicroOp, check};
 use crate::kit::{SeededRng, Value};
 
-/// Keys that are in use at a time. Once they have had their share they make room for new ones:
-/// lists stay short.
+/// The number of keys in use at a time. Each generation uses new keys, so lists stay short.
 const KEYS: u64 = 6;
 
-/// The parts of a transaction of `process`, on different keys of a generation. What is written is
-/// told apart by `process` and `values`, which counts.
+/// The operations of a random transaction, on distinct keys of `generation`. `process` and the counter `values` make
+/// every written value unique.
 pub fn random_transaction(
     seed: &mut SeededRng,
     workload: Workload,
@@ -39,7 +38,7 @@ pub fn random_transaction(
     keys.into_iter().map(part).collect()
 }
 
-/// The command that does a part.
+/// The command for one operation.
 pub fn command(part: &MicroOp) -> String {
     match part {
         MicroOp::Append(key, value) => format!("RPUSH list:{key} {value}"),
@@ -49,7 +48,7 @@ pub fn command(part: &MicroOp) -> String {
     }
 }
 
-/// The command that does all parts, which are all writes or all reads of texts: MSET or MGET.
+/// One `MSET` or `MGET` for all operations, which must be all string writes or all string reads.
 pub fn multi_key_command(parts: &[MicroOp]) -> String {
     let name = match parts[0] {
         MicroOp::Write(..) => "MSET",
@@ -63,7 +62,7 @@ pub fn multi_key_command(parts: &[MicroOp]) -> String {
     words.fold(name.to_string(), |all, one| all + &one)
 }
 
-/// A part with what came back.
+/// Fills in an operation's result from its reply.
 pub fn with_result(part: &MicroOp, reply: &Value) -> MicroOp {
     match part {
         MicroOp::List(key, _) => MicroOp::List(*key, reply.elements().iter().map(number).collect()),
@@ -73,7 +72,7 @@ pub fn with_result(part: &MicroOp, reply: &Value) -> MicroOp {
     }
 }
 
-/// The parts with what came back, which is an array unless all were writes by one command.
+/// Fills in the results of all operations. The reply is an array, except for `MSET`.
 pub fn with_results(parts: &[MicroOp], reply: &Value) -> Vec<MicroOp> {
     match reply {
         Value::Array(replies) => {
@@ -89,8 +88,8 @@ fn number(value: &Value) -> u64 {
     value.text().parse().expect("a number that we wrote")
 }
 
-/// What happened, in the order of real time: an invocation is noted before its request is sent, a
-/// completion when its reply is there.
+/// Records a history in real-time order: an invocation before its request is sent, a completion after its reply
+/// arrives.
 #[derive(Default)]
 pub struct Recorder(Mutex<Vec<Event>>);
 

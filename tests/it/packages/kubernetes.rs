@@ -28,14 +28,14 @@ struct Manifest {
 }
 
 impl Manifest {
-    /// Also checks what needs no server: see `manifest.py`.
+    /// Also runs the static checks in `manifest.py`.
     fn read() -> Manifest {
         let paths = ["tests/it/packages/manifest.py", "packaging/kubernetes.yaml"];
         let args = paths.map(|path| root().join(path).display().to_string());
         serde_json::from_str(&run(Path::new("python3"), &args, None)).unwrap()
     }
 
-    /// The options that say where a node listens.
+    /// The bind address options.
     fn binds(&self) -> Vec<&str> {
         let options = self.args.chunk_by(|_, next| !next.starts_with("--"));
         let binds = options.filter(|words| words[0].ends_with("bind"));
@@ -43,7 +43,7 @@ impl Manifest {
     }
 }
 
-/// Has the nodes see the names of their pods, through a hosts file in a mount namespace.
+/// Makes pod names resolve for the nodes, through a hosts file in a mount namespace.
 fn name_pods(cluster: &mut Cluster, folder: &Path) {
     let line = |node: usize| {
         let address = cluster.address(node);
@@ -120,7 +120,7 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
     let http =
         |cluster: &Cluster, node| Client::in_namespace_of(&cluster.endpoint(node), HTTP_PORT);
 
-    // As a StatefulSet does: from the last pod on, and the next one once this one is available.
+    // Rolls as a StatefulSet does: in reverse order, waiting for each pod to become available.
     for node in (0..3).rev() {
         cluster.stop(node);
         start_pod(&mut cluster, node, &manifest.args);
@@ -129,7 +129,7 @@ fn a_cluster_of_the_released_manifest_rolls_to_this_one_and_serves_without_a_quo
             let probe = || http(&cluster, node).request(&format!("GET {path}"));
             eventually(path, || probe().status == 200);
         }
-        // What `minReadySeconds` leaves time for.
+        // In Kubernetes, `minReadySeconds` leaves time for this sync.
         await_session(&cluster, node);
     }
     cluster.wait_for_all(3);

@@ -1,5 +1,5 @@
-//! What is made for people who install it: a Debian package, a container image, a manifest for Kubernetes, a board
-//! for Grafana, and alerting rules for Prometheus.
+//! Packaging: the Debian package, container image, Kubernetes manifest, Grafana dashboard and Prometheus alerting
+//! rules.
 
 mod alerts;
 mod kubernetes;
@@ -19,7 +19,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// A package of the binary under test, and the folder where it lies.
+/// Packages the binary under test. Returns the package's path and its temporary directory.
 fn package() -> (String, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (binary, to) = (program().display(), folder.path().display());
@@ -84,7 +84,6 @@ fn the_image_runs_unprivileged() {
     assert!(output.ends_with("user 999 serves\n"), "{output}");
 }
 
-/// Every metric that the board shows is there.
 #[test]
 fn every_dashboard_metric_is_exported() {
     let (_server, client) = http::start(&[]);

@@ -71,7 +71,7 @@ impl MixedCluster {
     /// Restarts a node with another binary once it needs a snapshot, then makes it the leader.
     fn replace(&mut self, node: usize, binary: &Path) {
         let output = self.nodes[node].take().unwrap().stop();
-        // The second text is that of the releases.
+        // Released versions log the second wording.
         for divergence in ["replica divergence detected", "do not hold the same"] {
             assert!(!output.contains(divergence), "{output}");
         }

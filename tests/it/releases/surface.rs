@@ -1,4 +1,4 @@
-//! No released command, setting, flag, HTTP route or embedding API is gone.
+//! Every released command, setting, flag, HTTP route and embedding API still exists.
 
 use std::process::Command;
 

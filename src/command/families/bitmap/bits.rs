@@ -1,4 +1,4 @@
-//! Reading and writing bits in bytes. What lies beyond the end is zero.
+//! Bit-level reads and writes on byte slices. Bits past the end read as zero.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ pub fn get(bytes: &[u8], offset: usize) -> bool {
         .is_some_and(|byte| byte & 0x80 >> (offset % 8) != 0)
 }
 
-/// How many bits of `range`, which lies within, are set. O(bytes).
+/// Counts the set bits in `range`, which must be in bounds. O(bytes).
 pub fn count(bytes: &[u8], range: Range<usize>) -> usize {
     let aligned = range.start.next_multiple_of(8)..range.end / 8 * 8;
     if aligned.start >= aligned.end {
@@ -22,7 +22,7 @@ pub fn count(bytes: &[u8], range: Range<usize>) -> usize {
     at_edges + vector::count_ones(&bytes[aligned.start / 8..aligned.end / 8])
 }
 
-/// The first place in `range`, which lies within, where the bit is `bit`. O(bytes).
+/// The offset of the first bit equal to `bit` in `range`, which must be in bounds. O(bytes).
 pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     let skip_byte = if bit { 0 } else { 0xFF };
     let mut offset = range.start;
@@ -38,12 +38,12 @@ pub fn position(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
     None
 }
 
-/// The number of `width` bits, at most 64, at `offset`, the highest first.
+/// Reads `width` bits (at most 64) at `offset`, most significant first.
 pub fn get_field(bytes: &[u8], offset: usize, width: u32) -> u64 {
     (offset..offset + width as usize).fold(0, |number, at| number << 1 | get(bytes, at) as u64)
 }
 
-/// Writes the low `width` bits of `number` at `offset`, all of which lie within.
+/// Writes the low `width` bits of `number` at `offset`. The field must be in bounds.
 pub fn set_field(bytes: &mut [u8], offset: usize, width: u32, number: u64) {
     for index in 0..width {
         let at = offset + index as usize;

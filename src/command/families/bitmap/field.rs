@@ -6,7 +6,7 @@ use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::{bits, bytes_of, grow, offset};
 
-/// What a number becomes that does not fit.
+/// The `OVERFLOW` mode: how a result outside the field's range is handled.
 #[derive(Clone, Copy)]
 enum Overflow {
     Wrap,
@@ -36,7 +36,7 @@ impl Width {
         })
     }
 
-    /// The number that the field's bits stand for.
+    /// Interprets a field's bits, sign-extending a signed one.
     fn value(self, field: u64) -> i64 {
         let unused = 64 - self.bits;
         if self.signed {
@@ -46,7 +46,7 @@ impl Width {
         }
     }
 
-    /// The number that is kept for `number`; `None` when it does not fit and must not be kept.
+    /// The value to store for `number`, or `None` if it overflows in `FAIL` mode.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = if self.signed {
             (-(1i128 << (self.bits - 1)), (1i128 << (self.bits - 1)) - 1)
@@ -89,13 +89,13 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// The number to keep and the number to answer, of a field that is `before`; `None` when the
-    /// field must stay.
+    /// Returns the value to store and the value to reply with, for a field that holds `before`. `None` on overflow in
+    /// `FAIL` mode.
     fn apply(&self, before: i64) -> Option<(i64, i64)> {
         match self.action {
             Action::Get => Some((before, before)),
             Action::Set(number) => {
-                // A negative number is a large one to an unsigned field.
+                // An unsigned field reinterprets a negative argument as a `u64`.
                 let number = match self.width.signed {
                     true => number as i128,
                     false => number as u64 as i128,

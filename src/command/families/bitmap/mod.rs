@@ -1,8 +1,8 @@
-//! Strings as rows of bits: bit 0 is the highest of byte 0.
+//! Bitmap commands on strings. Bit 0 is the most significant bit of byte 0.
 //!
 //! Invariants
-//! - A string reads as if zeros followed it for ever; writing beyond its end makes it longer.
-//! - A write that neither changes a bit nor the length changes no version.
+//! - Reads past the end of a string see zeros; writes past the end extend it.
+//! - A write that changes neither a bit nor the length keeps the key's version.
 
 mod bitop;
 mod bits;
@@ -21,12 +21,12 @@ use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::StringRef;
 
-/// The bytes of a string, none where it is absent.
+/// The bytes of a string; empty for a missing key.
 fn bytes_of(text: Option<StringRef<'_>>) -> Cow<'_, [u8]> {
     text.map_or(Cow::Borrowed(&[]), StringRef::as_bytes)
 }
 
-/// A place in bits. `unit` is what a `#` before the number counts in, if it may stand there.
+/// Parses a bit offset. If `unit` is given, `#n` is allowed and means `n * unit`.
 fn offset(argument: &[u8], unit: Option<u32>) -> Result<usize, Error> {
     let (digits, scale) = match (argument, unit) {
         ([b'#', digits @ ..], Some(bits)) => (digits, bits as i64),
@@ -77,7 +77,7 @@ fn getbit<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::flag(bits::get(&bytes, offset)))
 }
 
-/// A range as it was given: both ends may count from the end, in bytes or in bits.
+/// An unresolved range in bytes or bits. Negative indexes count from the end.
 struct Range {
     first: i64,
     last: Option<i64>,
@@ -106,7 +106,7 @@ impl Range {
         })
     }
 
-    /// The places in bits, of a string of `length` bytes.
+    /// The range as bit offsets into a string of `length` bytes.
     fn resolve(&self, length: usize) -> std::ops::Range<usize> {
         let length = length as i64 * if self.in_bits { 8 } else { 1 };
         let absolute = |index: i64| match index {
@@ -129,7 +129,7 @@ fn bitcount<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     }
     let range = Range::parse(args, 2)?;
     let bytes = bytes_of(context.read_string(args.get(1))?);
-    // Two ends behind the start in the wrong order are an empty range, however short the string.
+    // Two negative indexes in reverse order give an empty range, even if both clamp to 0.
     if range.first < 0
         && range
             .last
@@ -158,7 +158,7 @@ fn bitpos<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     context.sink.scanned = found.unwrap_or(range.end).saturating_sub(range.start) / 2048;
     Ok(Reply::Int(match found {
         Some(position) => position as i64,
-        // A string whose end was not named goes on with zeros.
+        // Without an explicit end, the string counts as padded with zeros.
         None if !bit && given.last.is_none() && !range.is_empty() => range.end as i64,
         None => -1,
     }))

@@ -12,7 +12,7 @@ const fn keys(first: i32, last: i32) -> Keys {
     }
 }
 
-/// A command on the bits of the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Bitmap, id, name, arity, flags)
 }

@@ -4,7 +4,7 @@
 pub fn count_ones(bytes: &[u8]) -> usize {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("popcnt") {
-        // SAFETY: the CPU has both.
+        // SAFETY: AVX2 and POPCNT were detected above.
         return unsafe { avx2::count_ones(bytes) };
     }
     count_ones_portable(bytes)
@@ -44,12 +44,12 @@ pub fn run_length(bytes: &[u8], byte: u8) -> usize {
     )
 }
 
-/// Runs `work` compiled for the widest vectors of this CPU, as far as it is inlined.
+/// Runs `work` with AVX2 enabled if the CPU has it. Only code inlined into `work` benefits.
 #[inline(always)]
 pub fn with_simd<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the CPU has it.
+        // SAFETY: AVX2 was detected above.
         return unsafe { avx2::run(work) };
     }
     work()
@@ -98,7 +98,7 @@ mod avx2 {
         carries
     }
 
-    /// The set bits of each 64-bit lane, by a table for each half of a byte.
+    /// Counts the set bits of each 64-bit lane, with a nibble lookup table.
     #[inline]
     #[target_feature(enable = "avx2")]
     fn count_lanes(vector: __m256i) -> __m256i {

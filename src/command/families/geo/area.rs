@@ -6,8 +6,7 @@ use super::grid::{Cell, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS_MAX, width};
 /// Half of the map's width at the equator, in metres.
 const MAP_METRES: f64 = 20_037_726.37;
 
-/// The cell in the middle and those around it, in the order in which Redis reads them: rows up, and columns
-/// to the east.
+/// Offsets (rows north, columns east) of the centre cell and its neighbours, in the order in which Redis reads them.
 const NEIGHBOURS: [(i64, i64); 9] = [
     (0, 0),
     (1, 0),
@@ -20,14 +19,14 @@ const NEIGHBOURS: [(i64, i64); 9] = [
     (-1, -1),
 ];
 
-/// What an area looks like, in metres.
+/// An area's shape and size, in metres.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Shape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
-/// What lies around a place.
+/// A search area: a shape around a centre.
 #[derive(Debug, Clone, Copy)]
 pub struct Area {
     pub origin: Origin,
@@ -35,19 +34,19 @@ pub struct Area {
 }
 
 impl Area {
-    /// How far a place is from the centre, in metres, if it lies inside.
+    /// A point's distance from the centre in metres, or `None` if it is outside the area.
     #[inline]
     pub fn distance_to(&self, point: Point) -> Option<f64> {
         let north_south = self.origin.north_south_to(point);
         match self.shape {
-            // Rounding may make the way along a meridian a little longer than it is.
+            // The margin allows for rounding in the distance along the meridian.
             Shape::Circle { radius } if north_south > radius * 1.000_001 => None,
             Shape::Circle { radius } => {
                 Some(self.origin.distance_to(point)).filter(|distance| *distance <= radius)
             }
             Shape::Box { height, .. } if north_south > height / 2.0 => None,
             Shape::Box { width, .. } => {
-                // To the meridian of the centre, along the place's own latitude.
+                // Measure to the centre's meridian, at the point's latitude.
                 let on_meridian = Point {
                     longitude: self.origin.point.longitude,
                     ..point
@@ -58,11 +57,11 @@ impl Area {
         }
     }
 
-    /// Cells that hold all places of the area, and as little else as a few cells allow.
+    /// Up to nine cells that cover the area.
     pub fn cells(&self) -> Vec<Cell> {
         let (up, across) = self.extent();
         let mut steps = self.steps();
-        // A neighbour reaches at least as far as it is wide.
+        // Enlarge the cells until one ring of neighbours covers the area.
         while steps > 1 && (width(steps, LATITUDE_MAX) < up || width(steps, LONGITUDE_MAX) < across)
         {
             steps -= 1;
@@ -85,7 +84,7 @@ impl Area {
         let mut cells = Vec::with_capacity(NEIGHBOURS.len());
         for (north, east) in NEIGHBOURS {
             let row = i64::from(row) + north;
-            // Columns go round the earth, rows end.
+            // Columns wrap around; rows do not.
             let column = (i64::from(column) + east) as u32 & last;
             let is_reached = rows.contains(&north) && columns.contains(&east);
             if let Ok(row) = u32::try_from(row)
@@ -107,7 +106,7 @@ impl Area {
         let (up, across) = match self.shape {
             Shape::Circle { radius } => {
                 let angle = radius / EARTH_RADIUS;
-                // Round the pole there is every longitude.
+                // A circle that contains a pole spans every longitude.
                 let has_pole = latitude + angle >= std::f64::consts::FRAC_PI_2;
                 let sine = if has_pole {
                     1.0
@@ -123,7 +122,7 @@ impl Area {
             }
             Shape::Box { width, height } => {
                 let up = height / 2.0 / EARTH_RADIUS;
-                // It is widest, in degrees, where it is nearest to the pole.
+                // A box spans the most longitude at its edge nearest the pole.
                 let highest = (latitude + up).min(LATITUDE_MAX.to_radians());
                 let quarter = (width / 4.0 / EARTH_RADIUS).min(std::f64::consts::FRAC_PI_2);
                 let sine = libm::sin(quarter) / libm::cos(highest);
@@ -156,8 +155,7 @@ impl Area {
     }
 }
 
-/// Which of the neighbours before (-1) and behind (1) a row or column of this width the area reaches, from
-/// `centre` in that one up to `extent` degrees.
+/// The offsets (-1 to 1) from row or column `at` that overlap `centre` plus or minus `extent` degrees.
 fn overlapping_offsets(
     centre: f64,
     extent: f64,

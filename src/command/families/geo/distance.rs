@@ -4,12 +4,12 @@ use crate::resp::{Error, Reply};
 
 use super::grid::Point;
 
-/// Metres from the centre of the earth, as Redis has it.
+/// The earth's radius in metres, as in Redis.
 pub const EARTH_RADIUS: f64 = 6_372_797.560_856;
 
 const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
-/// Where distances begin, with what does not depend on where they end.
+/// The start point of distances, with precomputed radians and cosine.
 #[derive(Debug, Clone, Copy)]
 pub struct Origin {
     pub point: Point,
@@ -29,7 +29,7 @@ impl Origin {
         }
     }
 
-    /// Metres between the circles of latitude on which the two lie: no more than between themselves.
+    /// The distance in metres between the two latitudes: a lower bound on the distance between the points.
     #[inline]
     pub fn north_south_to(&self, point: Point) -> f64 {
         EARTH_RADIUS * (point.latitude * DEGREE - self.latitude).abs()
@@ -50,7 +50,7 @@ impl Origin {
     }
 }
 
-/// Metres of a unit.
+/// Parses a unit into its length in metres.
 ///
 /// # Errors
 /// `ERR unsupported unit provided. please use M, KM, FT, MI`
@@ -66,7 +66,7 @@ pub fn unit(argument: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// A distance as every reply has it: with four decimals.
+/// Formats a distance for a reply, with four decimals.
 pub fn reply(distance: f64) -> Reply<'static> {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
     let (whole, decimals) = (scaled / 10_000, scaled % 10_000);

@@ -1,38 +1,38 @@
-//! The grid: places as cells, and cells as scores.
+//! The geohash grid: maps points to cells, and cells to scores.
 //!
-//! A grid of n steps has 2^n columns of longitudes and 2^n rows of latitudes. A cell's number has the bits
-//! of its row and of its column in turn, the column's highest bit first. Cells of fewer steps are beginnings
-//! of such numbers: all that lies within one has scores of one range.
+//! A grid of n steps has 2^n columns (longitude) and 2^n rows (latitude). A cell's number interleaves the bits of its
+//! column and row, starting with the column's highest. A coarser cell's number is a prefix of the numbers within it, so
+//! its points have one contiguous score range.
 
 use std::ops::Range;
 
-/// Steps of the cells that are scores.
+/// The precision of scores, in bits per axis.
 pub const STEPS_MAX: u32 = 26;
 
-/// Behind the scores of all cells. A place at the very end of the map has one from here on.
+/// The exclusive end of all cells' scores. Only a point on the map's north or east edge scores this or more.
 pub const SCORES_END: f64 = (1u64 << (2 * STEPS_MAX)) as f64;
 
-/// Latitudes end where the map of web maps ends.
+/// The latitude limit of Web Mercator.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
 pub const LONGITUDE_MAX: f64 = 180.0;
 
-/// Latitudes of the geohashes that others write.
+/// The latitude limit of standard geohashes.
 const LATITUDE_POLE: f64 = 90.0;
 
-/// What is written in 5 bits each of a geohash.
+/// The geohash base-32 alphabet.
 const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 
-/// Characters of a geohash, the last of which has no bits.
+/// A geohash's length. The last character is padding.
 const GEOHASH_LENGTH: usize = 11;
 
-/// A place, in degrees.
+/// Coordinates in degrees.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Point {
     pub longitude: f64,
     pub latitude: f64,
 }
 
-/// A cell of the grid of so many steps.
+/// A cell in the grid with `steps` bits per axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cell {
     pub steps: u32,
@@ -41,7 +41,7 @@ pub struct Cell {
 }
 
 impl Point {
-    /// The middle of the cell that a score stands for.
+    /// The centre of the cell that a score encodes.
     #[inline]
     pub fn of_score(score: f64) -> Point {
         let bits = score as u64;
@@ -51,7 +51,7 @@ impl Point {
         }
     }
 
-    /// The cell that it lies in. One at the very end of the map lies behind the last.
+    /// The cell that contains this point. On the map's north or east edge, that is one past the last cell.
     pub fn cell(self, steps: u32) -> Cell {
         self.cell_of(steps, LATITUDE_MAX)
     }
@@ -89,7 +89,7 @@ impl Cell {
         spread(self.row) | spread(self.column) << 1
     }
 
-    /// The scores of all places in it.
+    /// The score range of the points in this cell.
     pub fn scores(self) -> Range<f64> {
         let shift = 2 * (STEPS_MAX - self.steps);
         let first = self.number() << shift;
@@ -97,7 +97,7 @@ impl Cell {
     }
 }
 
-/// Degrees from one end of a grid's cell to the other, where the whole map reaches `max_degrees` to each side.
+/// A cell's size in degrees, on an axis from `-max_degrees` to `max_degrees`.
 pub fn width(steps: u32, max_degrees: f64) -> f64 {
     2.0 * max_degrees / (1u64 << steps) as f64
 }

@@ -1,13 +1,12 @@
-//! Places on the earth, as members of a sorted set.
+//! Geospatial commands. Points are stored as members of a sorted set.
 //!
-//! A member's score is a cell of a grid of 2^26 by 2^26, whose bits are interleaved (`grid.rs`), so that
-//! near places have near scores. A search reads the scores of the few larger cells that cover its area
-//! (`area.rs`), and looks at each place that lies there.
+//! A member's score is its cell in a 2^26 by 2^26 grid, with row and column bits interleaved (`grid.rs`), so nearby
+//! points have close scores. A search reads the score ranges of the few larger cells that cover its area (`area.rs`),
+//! and tests each point in them.
 //!
 //! Invariants
-//! - Scores, distances and texts are those of Redis.
-//! - Sines and their like come from one library in software: what `GEOSEARCHSTORE` stores is the same on
-//!   every replica.
+//! - Scores, distances and their formatting match Redis.
+//! - Trigonometry uses a software library, so `GEOSEARCHSTORE` stores the same result on every replica.
 
 mod area;
 mod distance;
@@ -21,7 +20,7 @@ mod tests;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "3.2.0",

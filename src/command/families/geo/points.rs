@@ -10,10 +10,10 @@ use crate::value::SortedSet;
 use super::distance::{self, Origin};
 use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 
-/// The longitude at `at` and the latitude behind it.
+/// Parses the longitude at `at` and the latitude after it.
 ///
 /// # Errors
-/// Where they are no numbers, or lie beyond the map.
+/// A coordinate is not a number, or is out of range.
 pub(super) fn point(args: Args<'_>, at: usize) -> Result<Point, Error> {
     let (longitude, latitude) = (float(args.get(at))?, float(args.get(at + 1))?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
@@ -27,7 +27,7 @@ pub(super) fn point(args: Args<'_>, at: usize) -> Result<Point, Error> {
     })
 }
 
-/// `GEOADD key [NX|XX] [CH] longitude latitude member ..`: a `ZADD` of scores that stand for places.
+/// `GEOADD key [NX|XX] [CH] longitude latitude member ..`: a `ZADD` of scores that encode points.
 pub(super) fn geoadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut options = zset::AddOptions::default();
     let mut at = 2;
@@ -74,7 +74,7 @@ pub(super) fn geohash<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
 pub(super) const GEOPOS: Handler =
     |context, args| map_points(context, args, Reply::NullArray, reply);
 
-/// What `format` makes of each member's place, and `absent` for those that are not there.
+/// Replies with each member's formatted position, or `absent` for a missing member.
 fn map_points<'k>(
     context: &'k mut Context<'_>,
     args: Args<'_>,
@@ -104,7 +104,7 @@ pub(super) fn reply(point: Point, resp3: bool) -> Reply<'static> {
     Reply::Array(degrees.into())
 }
 
-/// With 17 decimals, less the zeros at the end.
+/// Formats with 17 decimals and strips trailing zeros.
 fn decimals(degrees: f64) -> String {
     let text = format!("{degrees:.17}");
     let text = text.trim_end_matches('0').trim_end_matches('.');

@@ -8,7 +8,7 @@ use super::distance::Origin;
 use super::grid::{Cell, Point, STEPS_MAX};
 use super::points::point;
 
-/// Most rows, and most columns, of the cells that cover a polygon.
+/// The maximum number of rows, and of columns, of the cells that cover a polygon.
 const COVER_SPAN: u32 = 3;
 
 #[derive(Debug)]
@@ -51,18 +51,18 @@ impl Polygon {
         }
     }
 
-    /// Arguments that it was given in.
+    /// The number of arguments that specified the polygon.
     pub fn argument_count(&self) -> usize {
         1 + 2 * self.vertices.len()
     }
 
-    /// How far a place is from the centroid, in metres, if it lies inside. O(vertices).
+    /// A point's distance from the centroid in metres, or `None` if it is outside. O(vertices).
     pub fn distance_to(&self, point: Point) -> Option<f64> {
         self.contains(point)
             .then(|| self.centroid.distance_to(point))
     }
 
-    /// The even-odd rule: a ray from the place to the east crosses an odd number of edges.
+    /// The even-odd rule: a ray from the point to the east crosses an odd number of edges.
     fn contains(&self, point: Point) -> bool {
         if !(self.south_west.longitude..=self.north_east.longitude).contains(&point.longitude) {
             return false;
@@ -77,7 +77,7 @@ impl Polygon {
         crossed.count() % 2 == 1
     }
 
-    /// The smallest cells of which a few cover the bounding box.
+    /// Covers the bounding box with the finest cells that fit in `COVER_SPAN` rows and columns.
     pub fn cells(&self) -> Vec<Cell> {
         let corners = |steps| (self.south_west.cell(steps), self.north_east.cell(steps));
         let is_few = |steps: &u32| {

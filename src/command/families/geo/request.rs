@@ -11,10 +11,10 @@ use super::grid::Point;
 use super::points::point;
 use super::polygon::Polygon;
 
-/// Which command it is.
+/// The search command being parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GeoCommand {
-    /// `GEORADIUS`: the centre is a place.
+    /// `GEORADIUS`: the centre is given as coordinates.
     Radius { may_store: bool },
     /// `GEORADIUSBYMEMBER`: the centre is a member.
     RadiusByMember { may_store: bool },
@@ -32,24 +32,24 @@ pub enum Order {
 
 #[derive(Debug, Default)]
 pub struct Request<'a> {
-    /// `None`, and so is `shape`, for a polygon, or where the key is absent and it does not matter.
+    /// `None` for a polygon, or when the centre is a member of a missing key.
     pub centre: Option<Point>,
     /// In metres.
     pub shape: Option<Shape>,
     pub polygon: Option<Polygon>,
-    /// Metres of the unit in which distances are told.
+    /// The length of the request's distance unit, in metres.
     pub unit: f64,
     pub order: Option<Order>,
     /// 0: all.
     pub count: usize,
-    /// Any places of the area will do, not the nearest ones.
+    /// `ANY`: return the first matches found instead of the nearest.
     pub any: bool,
     pub with_distance: bool,
     pub with_score: bool,
     pub with_coordinates: bool,
-    /// Where the members go.
+    /// The destination key.
     pub store: Option<&'a [u8]>,
-    /// They are stored with their distances as scores.
+    /// `STOREDIST`: store the distances as scores.
     pub store_distance: bool,
     /// Whether the centre was given as a member.
     by_member: bool,
@@ -71,10 +71,10 @@ impl GeoCommand {
 }
 
 impl<'a> Request<'a> {
-    /// `set` is what is searched, `None` where it is absent: then the centre is not looked for in it.
+    /// `set` is the sorted set to search. If it is missing, a centre member is not looked up.
     ///
     /// # Errors
-    /// As Redis, and in its order.
+    /// The same errors as Redis, checked in the same order.
     pub fn parse(
         command: GeoCommand,
         set: Option<&SortedSet>,
@@ -112,7 +112,7 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    /// Takes the option at `at`. Answers how many arguments belong to it.
+    /// Parses the option at `at`. Returns how many arguments follow its name.
     fn parse_option(
         &mut self,
         command: GeoCommand,
@@ -202,7 +202,7 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// Whether the options go with each other.
+    /// Checks that the options are compatible.
     fn check(&self, command: GeoCommand, args: Args<'_>) -> Result<(), Error> {
         if self.store.is_some() && (self.with_distance || self.with_score || self.with_coordinates)
         {
@@ -239,7 +239,7 @@ fn length(argument: &[u8], text: &'static str) -> Result<f64, Error> {
     parse_double(argument).ok_or(Error::fixed(text))
 }
 
-/// Where a member of `set` is; `None` where there is no set.
+/// A member's position, or `None` if the set is missing.
 fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, Error> {
     let Some(set) = set else { return Ok(None) };
     let score = set.score(member);
@@ -248,7 +248,7 @@ fn position_of(set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Point>, 
     position.map(Some).ok_or(Error::fixed(text))
 }
 
-/// The keys of `GEORADIUS`: what is searched, and where the result goes.
+/// The keys of `GEORADIUS`: the source and any destination.
 pub fn keys_of_radius(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     keys_of(args, 6, found)
 }
@@ -257,7 +257,7 @@ pub fn keys_of_radius_by_member(args: Args<'_>, found: &mut Vec<usize>) -> KeySc
     keys_of(args, 5, found)
 }
 
-/// The last `STORE` counts, from argument `from` on.
+/// Scans the options from argument `from` on. The last `STORE` wins.
 fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> KeyScope {
     if args.len() > 1 {
         found.push(1);
@@ -267,7 +267,7 @@ fn keys_of(args: Args<'_>, from: usize, found: &mut Vec<usize>) -> KeyScope {
         if args.is(at, "store") || args.is(at, "storedist") {
             store = Some(at + 1);
         }
-        // What stands behind these is no option.
+        // Skip the option's value, which could look like an option.
         let has_value = store == Some(at + 1) || args.is(at, "count");
         at += 1 + usize::from(has_value);
     }

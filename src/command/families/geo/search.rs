@@ -1,4 +1,4 @@
-//! Members within an area: `GEOSEARCH`, `GEOSEARCHSTORE`, and the `GEORADIUS` family before them.
+//! Area searches: `GEOSEARCH`, `GEOSEARCHSTORE` and the older `GEORADIUS` family.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -87,7 +87,7 @@ fn search<'k>(context: &'k mut Context<'_>, args: Args<'_>, command: GeoCommand)
     Ok(Reply::count(len))
 }
 
-/// The members that a request asks for, in its order.
+/// The matching members, in the requested order.
 fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<GeoMatch<'s>> {
     match (set, &request.polygon, request.centre.zip(request.shape)) {
         (Some(set), Some(polygon), _) => find_in(set, request, &polygon.cells(), |point| {
@@ -102,7 +102,7 @@ fn find<'s>(set: Option<&'s SortedSet>, request: &Request<'_>) -> Vec<GeoMatch<'
     }
 }
 
-/// What a script is charged for a search, in steps along a list: see `script_cost.rs`.
+/// The cost of a search to a script, in units of one list element scanned: see `script_cost.rs`.
 fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
     let (cells, cost_per_member) = match (&request.polygon, request.centre.zip(request.shape)) {
         (Some(polygon), _) => (polygon.cells(), 4 + polygon.argument_count() / 16),
@@ -124,7 +124,7 @@ fn steps(set: Option<&SortedSet>, request: &Request<'_>) -> usize {
 /// The ranks of the members in `cells`.
 fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Range<usize>> + 'a {
     let ranges = cells.iter().map(|cell| cell.scores());
-    // What lies at the very end of the map.
+    // Points on the map's north or east edge are in no cell.
     let ranges = ranges.chain([SCORES_END..f64::INFINITY]);
     ranges.map(|scores| {
         let below = |bound: f64| set.partition_point(|_, score| score < bound);
@@ -132,7 +132,7 @@ fn ranks<'a>(set: &'a SortedSet, cells: &'a [Cell]) -> impl Iterator<Item = Rang
     })
 }
 
-/// As [`find`], among the members in `cells`. `distance_to` is `None` for a place outside of the area.
+/// As [`find`], among the members in `cells`. `distance_to` is `None` for a point outside the area.
 fn find_in<'s>(
     set: &'s SortedSet,
     request: &Request<'_>,
@@ -173,7 +173,7 @@ fn find_in<'s>(
     found
 }
 
-/// No two are equal: what is found does not depend on how it is sorted.
+/// A total order, so that the result does not depend on the sort algorithm.
 fn compare(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: Order) -> Ordering {
     let ordering = a.distance.total_cmp(&b.distance);
     let ordering = match order {
@@ -186,7 +186,7 @@ fn compare(a: &GeoMatch<'_>, b: &GeoMatch<'_>, order: Order) -> Ordering {
         .then_with(|| a.member.cmp(b.member))
 }
 
-/// A member alone, or with what is asked for besides.
+/// The reply for one match: the member, plus the fields of any `WITH*` options.
 fn match_reply<'s>(hit: GeoMatch<'s>, request: &Request<'_>, resp3: bool) -> Reply<'s> {
     let member = Reply::bulk(hit.member);
     let distance = || distance::reply(hit.distance / request.unit);

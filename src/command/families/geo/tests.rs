@@ -8,7 +8,7 @@ fn random_fraction(rng: &mut Rng) -> f64 {
     rng.below(1 << 30) as f64 / (1 << 30) as f64
 }
 
-/// Anywhere, and often where maps end.
+/// A random point, biased towards the map's edges.
 fn random_point(rng: &mut Rng) -> Point {
     let mut coordinate = |max: f64| match rng.below(6) {
         0 => max * [-1.0, 1.0, 0.999, -0.999, 0.0][rng.below(5)],
@@ -20,7 +20,7 @@ fn random_point(rng: &mut Rng) -> Point {
     }
 }
 
-/// From some metres to all of the earth.
+/// A random length, from zero to more than the earth's size.
 fn random_length(rng: &mut Rng) -> f64 {
     match rng.below(20) {
         0 => 0.0,
@@ -72,7 +72,7 @@ fn points_round_trip_through_scores_within_one_cell() {
     for _ in 0..10_000 {
         let point = random_point(&mut rng);
         let back = Point::of_score(point.score());
-        // At the very end of the map a score has a bit too many for all of them to be kept.
+        // At the map's east edge a score needs 54 bits, so an `f64` loses the lowest.
         let cells = if point.longitude == LONGITUDE_MAX {
             2.0
         } else {

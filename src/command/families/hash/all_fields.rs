@@ -1,4 +1,4 @@
-//! Hashes as a whole.
+//! Commands that count, list, sample or scan a hash's fields.
 
 use crate::command::context::Context;
 use crate::command::families::argument::negatable;
@@ -58,7 +58,7 @@ pub(super) fn hrandfield<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
             None => Reply::Null,
         });
     };
-    // Where some have expired, the others have no indexes of their own.
+    // With expired fields in between, the live ones cannot be indexed directly.
     let live: Vec<_> = match fields.unfiltered() {
         Some(_) => Vec::new(),
         None => fields.iter().collect(),

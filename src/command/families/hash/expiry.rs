@@ -1,7 +1,7 @@
-//! Fields that expire: the `HEXPIRE` family, and what gets, sets or deletes fields by the way.
+//! Field expiry: the `HEXPIRE` family, `HGETEX`, `HSETEX` and `HGETDEL`.
 //!
-//! A field is absent from the moment it is due. The leader proposes its removal, as it does for keys; a write
-//! that names it takes it out before.
+//! A field counts as missing as soon as it expires. The leader proposes its removal, as it does for keys; a write to
+//! the field removes it first.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -13,11 +13,11 @@ use crate::value::Hash;
 
 use super::request::{Command, Condition, Lifetime, Request, parse_expiry};
 
-/// What is said of a field that is not there, and of one that never expires.
+/// Reply codes for a missing field and for a field without an expiry.
 const ABSENT: i64 = -2;
 const NEVER: i64 = -1;
 
-/// What became of the times of a hash's fields, for whoever is told of it.
+/// The kinds of expiry change that a command made, for keyspace notifications.
 #[derive(Default)]
 struct Effects {
     set: bool,
@@ -25,7 +25,7 @@ struct Effects {
     removed: bool,
 }
 
-/// Has a field that is there expire at a time; where that has passed, the field goes.
+/// Sets an existing field's expiry, or deletes the field if that time has passed.
 fn expire(hash: &mut Hash, field: &[u8], at_ms: u64, now_ms: u64, effects: &mut Effects) {
     if at_ms <= now_ms {
         effects.removed |= hash.remove(field);
@@ -35,7 +35,7 @@ fn expire(hash: &mut Hash, field: &[u8], at_ms: u64, now_ms: u64, effects: &mut 
     }
 }
 
-/// Tells what happened to the fields of a hash that was changed, and takes it away where none is left.
+/// Records the notifications for a changed hash, schedules its field expiry, and deletes it if it is empty.
 fn finish_change(context: &mut Context<'_>, key: &[u8], effects: &Effects) {
     let events = [
         (effects.set, "hexpire"),
@@ -126,7 +126,7 @@ fn update_expiry<'k>(
     Ok(Reply::Array(replies))
 }
 
-/// The reply where there is no hash.
+/// The reply for a missing key.
 fn missing_key_reply(request: &Request<'_>) -> Reply<'static> {
     Reply::Array(vec![Reply::Int(ABSENT); request.fields().len()])
 }
@@ -147,7 +147,7 @@ pub(super) fn hexpiretime<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
 
 pub(super) const HPEXPIRETIME: Handler = |context, args| expiry_reply(context, args, |at_ms| at_ms);
 
-/// `convert` of when each field expires.
+/// Replies with each field's expiry time, mapped by `convert`.
 fn expiry_reply<'k>(
     context: &Context<'_>,
     args: Args<'_>,
@@ -205,7 +205,7 @@ pub(super) fn hpersist<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     Ok(Reply::Array(replies))
 }
 
-/// The values of fields as they are now, copied.
+/// Copies the current values of the requested fields.
 fn values<'k>(hash: Option<&Hash>, request: &Request<'_>, now_ms: u64) -> Reply<'k> {
     let fields = hash.map(|hash| hash.fields_at(now_ms));
     let value = |field| fields.and_then(|fields| fields.get(field));
@@ -295,7 +295,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     let (key, now_ms) = (args.get(1), context.now_ms);
     let hash = context.peek::<Hash>(key)?;
     let request = Request::only_fields(args)?;
-    // A field that is named twice is there once.
+    // A field that is named twice gets null the second time.
     let mut replies = Vec::new();
     let exists = |hash: &Hash| {
         let fields = hash.fields_at(now_ms);
@@ -315,8 +315,7 @@ pub(super) fn hgetdel<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Array(replies))
 }
 
-/// Takes fields out that have expired, some at a time, and the hash with the last one. Answers how many
-/// there were.
+/// Removes a bounded batch of expired fields, and the hash if it becomes empty. Returns the number of fields removed.
 pub(in crate::command) fn remove_expired(
     context: &mut Context<'_>,
     key: &[u8],
@@ -343,5 +342,5 @@ pub(in crate::command) fn remove_expired(
     Ok(due.len())
 }
 
-/// What Redis calls it when fields have expired.
+/// Redis' keyspace event for expired fields.
 const EXPIRED: &str = "hexpired";

@@ -6,7 +6,7 @@ use crate::command::spec::{Handler, Outcome};
 use crate::resp::{Args, Error, Reply, parse_int};
 use crate::value::{Extended, Fields, Hash, Kind};
 
-/// The fields of the hash at argument 1 that are there now, for a read.
+/// The unexpired fields of the hash at argument 1, for a read.
 #[inline]
 pub(super) fn fields<'c>(
     context: &'c Context<'_>,
@@ -19,7 +19,7 @@ pub(super) fn fields<'c>(
 pub(super) const HSET: Handler = |context, args| set(context, args, "hset").map(Reply::count);
 pub(super) const HMSET: Handler = |context, args| set(context, args, "hmset").map(|_| Reply::Ok);
 
-/// Sets pairs of field and value; answers how many fields are new.
+/// Sets field-value pairs. Returns the number of new fields.
 #[inline]
 fn set(context: &mut Context<'_>, args: Args<'_>, name: &str) -> Result<usize, Error> {
     if !args.len().is_multiple_of(2) {

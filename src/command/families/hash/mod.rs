@@ -1,4 +1,4 @@
-//! Hash commands: on fields (`fields`), on when they expire (`expiry`), and on all of a hash (`all_fields`).
+//! Hash commands: on single fields (`fields`), on field expiry (`expiry`), and on all fields (`all_fields`).
 
 mod all_fields;
 mod expiry;
@@ -9,7 +9,7 @@ pub(in crate::command) use expiry::remove_expired;
 
 use crate::command::spec::{Flags, Group, Spec};
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Hash, id, name, arity, flags)
 }

@@ -6,26 +6,26 @@ use crate::resp::{Args, Error, parse_int};
 /// The latest time at which a field may expire, as in Redis: 46 bits of ms.
 const AT_MS_MAX: u64 = (1 << 46) - 1;
 
-/// When a field may be given another time, or be set at all.
+/// The condition for changing a field's expiry, or for setting fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// By the time that it has.
+    /// `NX`, `XX`, `GT` or `LT`: depends on the current expiry.
     Expiry(expiry::Condition),
-    /// None of the fields is there.
+    /// `FNX`: none of the fields exists.
     Absent,
-    /// All of them are.
+    /// `FXX`: all of the fields exist.
     Present,
 }
 
-/// What becomes of a field's time.
+/// The requested change to a field's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lifetime {
-    /// What the command does by itself.
+    /// No option was given.
     Unspecified,
-    /// It expires at this Unix time in ms, which may have passed.
+    /// Expire at this Unix time in ms, which may be in the past.
     Until(u64),
     Never,
-    /// It stays.
+    /// `KEEPTTL`
     Keep,
 }
 
@@ -45,12 +45,12 @@ impl Command {
     }
 }
 
-/// Fields, each an argument alone or with its value, and options before or behind them.
+/// A parsed command: the fields (with values, for `HSETEX`) and the options before or after them.
 pub(super) struct Request<'a> {
     args: Args<'a>,
     first: usize,
     count: usize,
-    /// Arguments of each field.
+    /// Arguments per field: 1, or 2 with a value.
     step: usize,
     pub condition: Option<Condition>,
     /// `NX`, `XX`: whether the key has to exist.
@@ -157,7 +157,7 @@ impl<'a> Request<'a> {
 
     fn set_condition(&mut self, condition: Condition, command: Command) -> Result<(), Error> {
         let text = match command {
-            // The same twice says nothing else.
+            // Repeating the same condition is allowed.
             Command::Expire if self.condition.is_none_or(|before| before == condition) => "",
             Command::Expire => "ERR Multiple condition flags specified",
             _ if self.condition.is_none() => "",
@@ -170,7 +170,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// An option that says what becomes of the fields' time. Answers where the next one begins.
+    /// Parses an expiry option. Returns the index of the next option.
     fn parse_lifetime(&mut self, at: usize, command: Command, now_ms: u64) -> Result<usize, Error> {
         let word = self.args.get(at);
         let unit = Unit::of_option(word).filter(|_| command != Command::Expire);
@@ -203,10 +203,10 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The Unix time in ms that an argument of `command` stands for.
+/// Converts a time argument of `command` to Unix ms.
 ///
 /// # Errors
-/// Redis' when it is no number, below zero or too late.
+/// Redis' errors for a time that is not an integer, is negative or is too large.
 pub(super) fn parse_expiry(
     time: &[u8],
     unit: Unit,

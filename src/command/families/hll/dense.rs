@@ -1,14 +1,14 @@
-//! Registers side by side, 6 bits each, the lowest bits of a byte first.
+//! The dense encoding: packed 6-bit registers, least significant bit first.
 
 use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 
 const VALUE_BITS: usize = 6;
 const VALUE_MASK: u8 = (1 << VALUE_BITS) - 1;
 
-/// Bytes of a whole HyperLogLog.
+/// The size of a dense HyperLogLog, including the header.
 pub const BYTES: usize = HEADER_BYTES + REGISTERS * VALUE_BITS / 8;
 
-/// The byte in which a register begins, and at which bit.
+/// The byte offset and bit shift of a register.
 #[inline]
 fn position(register: usize) -> (usize, usize) {
     let bit = register * VALUE_BITS;
@@ -47,7 +47,7 @@ pub fn raise(registers: &mut [u8], update: RegisterUpdate) {
     }
 }
 
-/// Appends registers that hold this.
+/// Appends `values` in the dense encoding.
 pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + BYTES - HEADER_BYTES, 0);

@@ -9,7 +9,7 @@ const ALPHA: f64 = 0.721_347_520_444_481_7;
 /// How many registers hold each value.
 pub type Histogram = [u32; 64];
 
-/// About how many different elements have marked registers like these.
+/// Estimates the cardinality from a histogram of register values.
 pub fn count(registers: &Histogram) -> u64 {
     let total = REGISTERS as f64;
     let fraction = |value: usize| f64::from(registers[value]) / total;
@@ -21,7 +21,7 @@ pub fn count(registers: &Histogram) -> u64 {
     (ALPHA * total * total / sum).round() as u64
 }
 
-/// What registers without a mark come to.
+/// The correction term for registers that are zero.
 fn sigma(mut fraction: f64) -> f64 {
     if fraction == 1.0 {
         return f64::INFINITY;
@@ -38,7 +38,7 @@ fn sigma(mut fraction: f64) -> f64 {
     }
 }
 
-/// What registers with the highest mark come to.
+/// The correction term for saturated registers.
 fn tau(mut fraction: f64) -> f64 {
     if fraction == 0.0 || fraction == 1.0 {
         return 0.0;

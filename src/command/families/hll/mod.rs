@@ -1,14 +1,14 @@
-//! HyperLogLog: about how many different elements there were, in at most 12 KB (Flajolet et al., 2007).
+//! HyperLogLog: estimates the number of distinct elements in at most 12 KB (Flajolet et al., 2007).
 //!
-//! One is a string in Redis' own format (`sketch.rs`), so that `GET` and `SET` carry it between the two
-//! servers, and anything else that a client may set.
+//! A HyperLogLog is a string in Redis' format (`sketch.rs`), so `GET` and `SET` can copy it between the two servers. A
+//! client can also set arbitrary bytes, so every command validates the string.
 //!
 //! Invariants
 //! - The same changes give the same bytes on every replica.
-//! - Bytes that are no HyperLogLog are refused before anything is changed.
+//! - An invalid HyperLogLog is rejected before anything is changed.
 //!
-//! Not done here: `PFCOUNT` is a read, and so does not keep what it has counted, as Redis does. It takes
-//! some microseconds.
+//! Unlike in Redis, `PFCOUNT` is a pure read and does not cache its result in the value. Counting takes a few
+//! microseconds.
 
 mod dense;
 mod estimate;
@@ -22,7 +22,7 @@ mod write;
 
 use crate::command::spec::{Flags, Group, Keys, Spec};
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "2.8.9",

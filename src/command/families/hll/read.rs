@@ -16,7 +16,7 @@ use super::vector;
 
 const COUNTS_CACHED: usize = 1024;
 
-/// Elements that the test counts, and by how many standard errors it may be off.
+/// The number of elements that `PFSELFTEST` adds, and its tolerance in standard errors.
 const SELFTEST_ELEMENTS: u64 = 100_000;
 const ERRORS_MAX: f64 = 5.0;
 
@@ -71,7 +71,7 @@ fn count_of(values: &[u8; REGISTERS]) -> u64 {
     estimate::count(&vector::histogram(values))
 }
 
-/// Counts elements whose number is known, in both forms: they hold the same, and are not far off.
+/// `PFSELFTEST`: checks that both encodings give the same estimate, and that it is close to the true count.
 pub(super) fn pfselftest<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let sparse_bytes_max = context.catalog.encodings().hll_sparse_bytes;
     let (mut one, mut other) = (sketch::empty(), sketch::empty());

@@ -1,15 +1,15 @@
-//! The format, that of Redis, and what is read of it.
+//! Redis' HyperLogLog format.
 //!
 //! | bytes | meaning |
 //! |---|---|
 //! | 4 | `HYLL` |
-//! | 1 | how the registers are kept: 0 as in `dense.rs`, 1 as in `sparse.rs` |
+//! | 1 | encoding: 0 as in `dense.rs`, 1 as in `sparse.rs` |
 //! | 3 | 0 |
-//! | 8 | what was counted last, little-endian; the highest bit says that this is out of date |
+//! | 8 | cached count, little-endian; the highest bit marks it as stale |
 //! | .. | the registers |
 //!
-//! An element belongs to one register, by its hash. That holds the longest run of zeros, plus 1, that the
-//! other bits of such a hash have begun with.
+//! The low bits of an element's hash select a register. The register holds the highest number of trailing zeros, plus
+//! 1, seen in the remaining bits.
 
 use crate::resp::Error;
 
@@ -36,21 +36,21 @@ const SEED: u64 = 0xADC8_3B19;
 const NOT_HLL: Error = Error::fixed("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Error = Error::fixed("INVALIDOBJ Corrupted HLL object detected");
 
-/// How registers are kept.
+/// The encoding of the registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HllEncoding {
     Dense = 0,
     Sparse = 1,
 }
 
-/// A string that is a HyperLogLog.
+/// A validated HyperLogLog string.
 #[derive(Debug, Clone, Copy)]
 pub struct Sketch<'s> {
     bytes: &'s [u8],
     pub encoding: HllEncoding,
 }
 
-/// What an element does: its register holds this at least.
+/// The effect of adding an element: `register` is raised to at least `value`.
 #[derive(Debug, Clone, Copy)]
 pub struct RegisterUpdate {
     pub register: usize,
@@ -61,7 +61,7 @@ impl RegisterUpdate {
     #[inline]
     pub fn of(element: &[u8]) -> RegisterUpdate {
         let hash = hash(element);
-        // A bit above the others ends a run that goes to the end.
+        // A sentinel bit bounds the run of zeros.
         let rest = hash >> REGISTER_BITS | 1 << (u64::BITS - REGISTER_BITS);
         RegisterUpdate {
             register: hash as usize % REGISTERS,
@@ -71,10 +71,10 @@ impl RegisterUpdate {
 }
 
 impl<'s> Sketch<'s> {
-    /// O(runs of a sparse one).
+    /// Validates a string. O(runs) for the sparse encoding.
     ///
     /// # Errors
-    /// Redis' texts: where the string is none, and where its registers are not as many as they must be.
+    /// Redis' errors for a string that is not a HyperLogLog, or has the wrong number of registers.
     pub fn read(bytes: &'s [u8]) -> Result<Sketch<'s>, Error> {
         let encoding = match bytes.get(ENCODING_AT) {
             Some(0) if bytes.len() == dense::BYTES => HllEncoding::Dense,
@@ -95,7 +95,7 @@ impl<'s> Sketch<'s> {
         &self.bytes[HEADER_BYTES..]
     }
 
-    /// What one register holds. O(1), or O(runs).
+    /// One register's value. O(1) if dense, O(runs) if sparse.
     #[inline]
     pub fn value(&self, register: usize) -> u8 {
         match self.encoding {
@@ -104,7 +104,7 @@ impl<'s> Sketch<'s> {
         }
     }
 
-    /// Calls `each` with every value in the order of the registers, and how many have it in a row.
+    /// Calls `each` with the value and length of every run, in register order.
     #[inline]
     pub fn each(&self, mut each: impl FnMut(u8, usize)) {
         match self.encoding {
@@ -115,7 +115,7 @@ impl<'s> Sketch<'s> {
         }
     }
 
-    /// Raises each of these registers to what it holds here.
+    /// Raises each of `values` to this sketch's register.
     pub fn merge_into(&self, values: &mut [u8; REGISTERS]) {
         if self.encoding == HllEncoding::Dense {
             return vector::merge_dense(self.registers(), values);
@@ -130,21 +130,21 @@ impl<'s> Sketch<'s> {
         });
     }
 
-    /// What was counted last, where that still holds.
+    /// The cached count, unless it is stale.
     pub fn cached_count(&self) -> Option<u64> {
         let count = self.bytes[COUNT_AT..].first_chunk::<8>()?;
         (count[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(*count))
     }
 }
 
-/// One without elements.
+/// An empty HyperLogLog.
 pub fn empty() -> Vec<u8> {
     let mut bytes = header(HllEncoding::Sparse);
     sparse::write(&[0; REGISTERS], &mut bytes);
     bytes
 }
 
-/// One whose registers hold this: sparse where that is allowed, and takes no more than `sparse_bytes_max`.
+/// Encodes registers as a HyperLogLog: sparse if that is allowed and fits in `sparse_bytes_max`, otherwise dense.
 pub fn write(values: &[u8; REGISTERS], may_be_sparse: bool, sparse_bytes_max: usize) -> Vec<u8> {
     if may_be_sparse {
         let mut bytes = header(HllEncoding::Sparse);
@@ -157,7 +157,7 @@ pub fn write(values: &[u8; REGISTERS], may_be_sparse: bool, sparse_bytes_max: us
     bytes
 }
 
-/// Turns a sparse one into a dense one. What was counted last still holds.
+/// Converts a sparse HyperLogLog to dense. The cached count stays valid.
 pub fn make_dense(bytes: &mut Vec<u8>) {
     let mut values = [0; REGISTERS];
     let sketch = Sketch {
@@ -170,7 +170,7 @@ pub fn make_dense(bytes: &mut Vec<u8>) {
     dense::write(&values, bytes);
 }
 
-/// Takes an element in. `bytes` passed [`Sketch::read`]; a sparse one that would take more than
+/// Adds an element. `bytes` must have passed [`Sketch::read`]. A sparse HyperLogLog that would exceed
 /// `sparse_bytes_max` becomes dense.
 pub fn add(bytes: &mut Vec<u8>, update: RegisterUpdate, sparse_bytes_max: usize) {
     let is_sparse = bytes[ENCODING_AT] == HllEncoding::Sparse as u8;

@@ -1,4 +1,4 @@
-//! Registers as runs of the same value, for a HyperLogLog that few elements have marked.
+//! The sparse encoding: run-length encoded registers, for low cardinalities.
 //!
 //! | bits | registers |
 //! |---|---|
@@ -11,30 +11,30 @@ use super::sketch::{HEADER_BYTES, REGISTERS, RegisterUpdate};
 /// The highest value that a run can have.
 const VALUE_MAX: u8 = 32;
 
-/// Longest runs of a byte: of a value, and of zeros.
+/// The longest runs that one byte encodes: of a nonzero value, and of zeros.
 const VALUES_MAX: usize = 4;
 const ZEROS_MAX: usize = 64;
 
-/// Runs in which a change looks for neighbours that are now the same.
+/// How many runs are checked for merging after a change.
 const JOINED_MAX: usize = 5;
 
-/// Registers in a row that hold the same.
+/// Consecutive registers with the same value.
 #[derive(Debug, Clone, Copy)]
 pub struct Run {
     pub value: u8,
     pub length: usize,
-    /// Bytes that it takes.
+    /// The encoded size.
     bytes: usize,
 }
 
 impl Run {
-    /// Whether it has the form for long runs of zeros.
+    /// Whether the run uses the two-byte encoding for zeros.
     pub fn is_long(&self) -> bool {
         self.bytes == 2
     }
 }
 
-/// The run that begins at `at`. `None` at the end, and where the last one is cut.
+/// Decodes the run at offset `at`. `None` at the end, or if the run is truncated.
 #[inline]
 fn run(registers: &[u8], at: usize) -> Option<Run> {
     let first = *registers.get(at)?;
@@ -58,7 +58,7 @@ fn run(registers: &[u8], at: usize) -> Option<Run> {
     })
 }
 
-/// All runs, each with its place.
+/// All runs, each with its byte offset.
 #[inline]
 pub fn runs(registers: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     let mut at = 0;
@@ -69,8 +69,7 @@ pub fn runs(registers: &[u8]) -> impl Iterator<Item = (usize, Run)> {
     })
 }
 
-/// Whether they are as many registers as there must be, and nothing else. O(runs), of which no more are
-/// looked at than there are registers.
+/// Whether the runs cover exactly all registers, with no trailing bytes. Decodes at most `REGISTERS` runs.
 pub fn is_valid(registers: &[u8]) -> bool {
     let (mut length, mut bytes) = (0, 0);
     for (_, run) in runs(registers) {
@@ -110,7 +109,7 @@ fn put(value: u8, mut length: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends registers that hold this. Answers whether it is possible: no value is too high.
+/// Appends `values` in the sparse encoding. Returns false if a value is too high for it.
 pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
     const BLOCK: usize = 32;
     let (mut rest, mut fits) = (&values[..], true);
@@ -127,8 +126,8 @@ pub fn write(values: &[u8; REGISTERS], out: &mut Vec<u8>) -> bool {
     fits
 }
 
-/// Raises a register of the HyperLogLog in `bytes`, if it holds less. False, and nothing is changed, where
-/// the value is too high, or it would take more than `bytes_max`. O(runs).
+/// Raises a register of the HyperLogLog in `bytes`, if it holds less. Returns false, without a change, if the value is
+/// too high or the result would exceed `bytes_max`. O(runs).
 pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> bool {
     let (mut first, mut before) = (0, None);
     let mut covering = None;
@@ -162,7 +161,7 @@ pub fn raise(bytes: &mut Vec<u8>, update: RegisterUpdate, bytes_max: usize) -> b
     true
 }
 
-/// Makes one of neighbours that hold the same, among the next few from `at` on.
+/// Merges adjacent runs of equal value, among the next few from `at` on.
 fn join(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_MAX {
         let Some(one) = run(bytes, at) else { return };

@@ -13,7 +13,7 @@ fn values_of(sketch: &Sketch<'_>) -> Vec<u8> {
     values
 }
 
-/// Marks of few registers, often neighbours, so that runs are split and joined in every way.
+/// A random update, mostly within a few adjacent registers, so that runs are often split and merged.
 fn random_update(rng: &mut Rng) -> RegisterUpdate {
     let register = match rng.below(4) {
         0 => rng.below(REGISTERS),
@@ -71,7 +71,7 @@ fn sparse_and_dense_match_an_array_model() {
     assert!((1..12).contains(&became_dense), "{became_dense}");
 }
 
-/// Whatever a client puts there: an error, or a count, and the other commands go on.
+/// All commands either accept a corrupted string, or reject it and leave it unchanged.
 #[test]
 fn corrupted_strings_are_handled_consistently() {
     let mut rng = Rng::new(5);
@@ -96,7 +96,7 @@ fn corrupted_strings_are_handled_consistently() {
                 1 => bytes.push(rng.number() as u8),
                 2 => bytes[at] ^= 1 << rng.below(8),
                 _ => {
-                    // Mostly among the registers, where the header is right.
+                    // Mostly corrupt the registers, so that the header stays valid.
                     let at = at.max(sketch::HEADER_BYTES).min(bytes.len() - 1);
                     bytes[at] = rng.number() as u8;
                 }

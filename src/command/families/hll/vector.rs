@@ -8,7 +8,7 @@ use super::sketch::REGISTERS;
 pub fn merge_dense(registers: &[u8], values: &mut [u8; REGISTERS]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the CPU has it.
+        // SAFETY: AVX2 was detected above.
         return unsafe { avx2::merge_dense(registers, values) };
     }
     merge_dense_portable(registers, values);
@@ -24,7 +24,7 @@ fn merge_dense_portable(registers: &[u8], values: &mut [u8]) {
 pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        // SAFETY: the CPU has it.
+        // SAFETY: AVX2 was detected above.
         return unsafe { avx2::histogram(values) };
     }
     histogram_portable(values)
@@ -84,7 +84,8 @@ mod avx2 {
         super::merge_dense_portable(&registers[24 * done..], &mut values[32 * done..]);
     }
 
-    /// Values lie close together, so it counts four at a time, from 0 until every register of a block was met.
+    /// Register values are small, so this counts four values per pass, from 0 until a block's registers are all
+    /// counted.
     #[target_feature(enable = "avx2")]
     pub fn histogram(values: &[u8; REGISTERS]) -> Histogram {
         /// 128 vectors: the counts fit into bytes.

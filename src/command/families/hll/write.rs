@@ -83,7 +83,7 @@ pub(super) fn pfdebug<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Array(values.collect()))
 }
 
-/// The runs as Redis shows them: `z:` and `Z:` zeros, `v:` a value and how often it stands there.
+/// Formats the runs as Redis does: `z:` and `Z:` for zeros, `v:` for a value and its run length.
 fn decode(sketch: &Sketch<'_>) -> String {
     let runs = sparse::runs(sketch.registers());
     let runs = runs.map(|(_, run)| match run.value {

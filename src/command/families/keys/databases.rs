@@ -1,4 +1,4 @@
-//! Whole databases. Each shard does its own part.
+//! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own part.
 
 use crate::command::context::{Context, MIXED_DB_KINDS};
 use crate::command::spec::Outcome;
@@ -23,7 +23,7 @@ pub(super) fn flushall<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     Ok(Reply::Ok)
 }
 
-/// `SYNC` and `ASYNC` are taken and make no difference to what a client sees.
+/// `SYNC` and `ASYNC` are accepted and have no visible effect.
 fn check_flush(args: Args<'_>) -> Result<(), Error> {
     let is_valid = match args.len() {
         1 => true,
@@ -34,8 +34,8 @@ fn check_flush(args: Args<'_>) -> Result<(), Error> {
 }
 
 fn clear(context: &mut Context<'_>, db: usize) {
-    // An empty one too: another shard's part of the database need not be, and what WATCH compares
-    // must not depend on how many shards there are.
+    // Clear an empty part too: another shard's part may have keys, and the versions that WATCH compares must not depend
+    // on the shard count.
     context.write_handle_of(db).clear();
 }
 

@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE`, in Redis' own format (`rdb/`): what one of the two servers gives, the other takes.
+//! `DUMP` and `RESTORE`. Payloads use the RDB format (`rdb/`), so they are interchangeable with Redis'.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -25,12 +25,12 @@ pub(super) fn dump<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     }))
 }
 
-/// A value as `DUMP` gives it.
+/// Serializes a value as a `DUMP` payload.
 pub fn dump_payload(value: ValueRef<'_>) -> Vec<u8> {
     dump_payload_as(value, RdbFormat::Plain)
 }
 
-/// The same in another form.
+/// Serializes a value as a payload in the given format.
 pub fn dump_payload_as(value: ValueRef<'_>, format: RdbFormat) -> Vec<u8> {
     let mut dump = Vec::new();
     write_value(value, format, &mut dump);
@@ -89,7 +89,7 @@ impl Options {
         let (mut has_idle_time, mut has_frequency) = (false, false);
         let mut at = 4;
         while at < args.len() {
-            // What describes accesses is checked and not kept.
+            // `IDLETIME` and `FREQ` are validated and then ignored.
             let value = args.at(at + 1);
             if args.is(at, "replace") {
                 options.replace = true;
@@ -154,7 +154,7 @@ pub(super) fn restore<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Ok)
 }
 
-/// Whether it is a hash with a field that expires after [`EXPIRY_MS_MAX`].
+/// Whether the value is a hash with a field that expires after [`EXPIRY_MS_MAX`].
 fn has_overflowing_field(value: &Value) -> bool {
     matches!(value, Value::Hash(hash) if hash.last_expiry_ms() > Some(EXPIRY_MS_MAX))
 }
@@ -218,7 +218,7 @@ mod tests {
         }
     }
 
-    /// Values of every kind and small form, made by commands.
+    /// Commands that create small values of every type and encoding.
     const SETUP_COMMANDS: [&str; 9] = [
         "SET k 12345",
         "SETRANGE k 30 tail",
@@ -280,7 +280,7 @@ mod tests {
         reply[start..reply.len() - 2].to_vec()
     }
 
-    /// Commands of every kind; those of other kinds are refused.
+    /// Runs commands of every type on `k`. Those for another type just fail.
     fn exercise_key(scene: &mut Scene) {
         for line in [
             "GET k",

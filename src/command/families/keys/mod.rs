@@ -1,12 +1,11 @@
-//! Commands on keys whatever they hold: existence, expiry, renaming, scanning.
+//! Commands on keys of any type: existence, expiry, renaming, scanning.
 //!
 //! Invariants
-//! - A key whose expiry is set to a time that has passed is removed at once, as Redis does: none
-//!   is in the keyspace whose expiry had passed when it was set.
-//! - What is copied or renamed takes its expiry along.
+//! - As in Redis, setting an expiry in the past deletes the key at once.
+//! - A copied or renamed key keeps its expiry.
 //!
-//! Not done here: that the keys a command names are in this keyspace, in whichever database
-//! (`transaction::each_db_key` and the loans of `shard/`).
+//! The caller ensures that a command's keys, in any database, are in this keyspace (`transaction::each_db_key` and the
+//! loans of `shard/`).
 
 mod databases;
 mod dump;

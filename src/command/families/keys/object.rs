@@ -1,7 +1,7 @@
-//! `OBJECT`: what is known of a value's inside.
+//! `OBJECT`: a key's encoding, access statistics and version.
 //!
-//! Accesses are recorded where a `maxmemory-policy` needs them, each node its own: `IDLETIME` and `FREQ`
-//! answer with an error where they are not.
+//! Each node records accesses locally, and only if the `maxmemory-policy` needs them. Otherwise `IDLETIME` and `FREQ`
+//! return an error.
 
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
@@ -132,7 +132,7 @@ pub(super) fn freq<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     })
 }
 
-/// `to_reply` of the key's entry; null where there is none.
+/// Calls `to_reply` with the key's entry. Replies with null for a missing key.
 fn with_entry<'k>(
     context: &'k Context<'_>,
     args: Args<'_>,

@@ -7,10 +7,10 @@ use crate::resp::{Args, Error, Reply, parse_int};
 
 const SAME_OBJECT: Error = Error::fixed("ERR source and destination objects are the same");
 
-/// The number of a database. `message` stands for what is no number of 32 bits.
+/// Parses a database number. `message` overrides the error for an argument that is not a 32-bit integer.
 ///
 /// # Errors
-/// Redis' when it is no number, or names no database.
+/// Redis' errors for a non-integer or an out-of-range number.
 pub(super) fn database_index(
     argument: &[u8],
     message: Option<&'static str>,
@@ -54,7 +54,7 @@ pub(super) fn renamenx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     Ok(Reply::flag(is_free))
 }
 
-/// Moves what stands at `from` to `to`.
+/// Moves the value and expiry of `from` to `to`.
 fn move_value(context: &mut Context<'_>, from: &[u8], to: &[u8]) {
     if let Some(entry) = context.write_handle().remove(from) {
         let (value, expires_at_ms) = entry.into_value();

@@ -4,12 +4,12 @@
 //!
 //! | bits | meaning |
 //! |---|---|
-//! | 14-51 | place in the shard's order of keys |
+//! | 14-51 | position in the shard's scan order |
 //! | 7-13 | shard |
-//! | 0-6 | shards, less one |
+//! | 0-6 | shard count minus 1 |
 //!
-//! 0 begins and ends. Keys that are there throughout are met exactly once, as long as the number
-//! of shards stays: a cursor from before it changed begins anew.
+//! Cursor 0 starts and ends a scan. A key that exists throughout is returned exactly once, unless the shard count
+//! changes: an older cursor then restarts the scan.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -20,16 +20,16 @@ use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::super::scan::ONLY_HSCAN;
 
-/// Keys that `SCAN` meets in one call unless `COUNT` says otherwise.
+/// The default `COUNT` of `SCAN`.
 const COUNT: usize = 10;
 
-/// Draws of `RANDOMKEY` before it looks for any key that is not past its expiry.
+/// Random picks that `RANDOMKEY` tries before it scans for an unexpired key.
 const PICKS_MAX: usize = 100;
 
-/// Where a scan goes on.
+/// The position at which a scan resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
-    /// In the table's order.
+    /// The position in the table's scan order.
     order: u64,
     shard: usize,
 }
@@ -49,12 +49,12 @@ impl Cursor {
     }
 }
 
-/// The shard, `0..shards`, that a cursor of `SCAN` goes on with.
+/// The shard, in `0..shards`, on which a `SCAN` cursor resumes.
 pub fn cursor_shard(cursor: u64, shards: usize) -> usize {
     Cursor::decode(cursor, shards).shard
 }
 
-/// Whether a key has not expired, and is this group's.
+/// Whether a key is unexpired and in a slot that this group owns.
 #[inline]
 fn is_listed(context: &Context<'_>, entry: EntryRef<'_>) -> bool {
     !entry.is_expired(context.now_ms) && !context.catalog.is_unowned(entry.key())
@@ -127,7 +127,7 @@ pub(super) fn scan<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let options = Options::parse(context, args)?;
     let context = &*context;
     let Cursor { order, shard } = Cursor::decode(cursor, context.shards);
-    // A cursor that names another shard came here by mistake: this one is walked from its start.
+    // If the cursor names another shard, it was misrouted: scan this shard from the start.
     let order = if shard == context.shard { order } else { 0 };
     let (mut found, mut failure) = (Vec::new(), None);
     let table = context.database().table();
@@ -178,7 +178,7 @@ pub(super) fn randomkey<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Ou
     let key = Reply::bulk(entry.key());
     Ok(match context.shards {
         1 => key,
-        // One of the shards' keys will be the reply.
+        // The key count weights this shard when one shard's key is chosen as the reply.
         _ => Reply::Array(vec![key, Reply::count(table.len())]),
     })
 }
@@ -251,7 +251,7 @@ mod tests {
                     assert!(number > 0 && number < 1 << 52);
                     assert_eq!(Cursor::decode(number, shards), cursor);
                     assert_eq!(cursor_shard(number, shards), shard);
-                    // Another number of shards begins anew.
+                    // A different shard count restarts the scan.
                     assert_eq!(cursor_shard(number, shards % 128 + 1), 0);
                 }
             }

@@ -1,8 +1,8 @@
 //! `SORT` and `SORT_RO`.
 //!
-//! Patterns of `BY` and `GET` name keys that nobody can know before the elements are read. Where a hash
-//! tag shows that all of them lie in the slot of what is sorted, that key's shard runs the command;
-//! else one shard does with every shard's keyspace at hand ([`KeyScope`]).
+//! The keys that `BY` and `GET` patterns refer to are unknown until the elements are read. If a hash tag confines them
+//! to the source key's slot, that key's shard runs the command. Otherwise one shard borrows all keyspaces to run it
+//! ([`KeyScope`]).
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -15,11 +15,11 @@ use crate::resp::{Args, Error, Reply, parse_double, parse_int};
 use crate::slot::slot_of;
 use crate::value::{Kind, List, Member, ValueRef};
 
-/// What is known of an element in its sorting.
+/// An element with its sort keys.
 struct Item<'v> {
     element: Cow<'v, [u8]>,
     score: f64,
-    /// What it is compared by as text, when not by itself; `None` where the pattern led nowhere.
+    /// The sort key for `ALPHA`; `None` if the `BY` pattern found no value.
     text: Option<Cow<'v, [u8]>>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Which of `length` elements are wanted.
+    /// The range of `length` elements that `LIMIT` selects.
     fn range(&self, length: usize) -> Range<usize> {
         let first = usize::try_from(self.first.max(0)).unwrap_or(usize::MAX);
         let start = first.min(length);
@@ -84,7 +84,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Positions of the keys: the source, and what `STORE` names last. Patterns lead to others.
+/// Finds the key arguments: the source and the last `STORE` destination. Returns the scope of the patterns' keys.
 pub(super) fn positions(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     if args.len() < 2 {
         return KeyScope::Named;
@@ -118,12 +118,12 @@ pub(super) fn position(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
     scope
 }
 
-/// Where the keys lie that `pattern` leads to for the elements of `key`.
+/// The scope of the keys that `pattern` can refer to when `key` is sorted.
 fn pattern_scope(pattern: &[u8], key: &[u8]) -> KeyScope {
     let Some(star) = memchr::memchr(b'*', pattern) else {
         return KeyScope::Named;
     };
-    // A tag before the star is theirs whatever an element holds.
+    // A hash tag before the `*` fixes the slot, whatever the element contains.
     let before = &pattern[..star];
     let open = memchr::memchr(b'{', before);
     let tag = open.and_then(|open| memchr::memchr(b'}', &before[open + 1..]));
@@ -167,7 +167,7 @@ pub(super) fn sort_ro<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outco
     Ok(Reply::Array(sorted(context, args.get(1), &options)?))
 }
 
-/// What is answered for the elements at `key`, in order.
+/// Sorts the elements of `key` and builds the reply items.
 fn sorted<'k>(
     context: &'k Context<'_>,
     key: &[u8],
@@ -188,8 +188,7 @@ fn sorted<'k>(
     let is_in_script = context.in_script && context.since(version::SECOND);
     let needs_order = options.store.is_some() || is_in_script;
     if is_set && needs_order {
-        // A set has no order of its own that could be stored or computed with: neither as it is, nor among those that
-        // compare alike.
+        // A set's iteration order must not affect stored or scripted results, whether unsorted or among ties.
         elements.sort_unstable();
     }
     if options.by.is_some_and(|by| !by.contains(&b'*')) {
@@ -215,7 +214,7 @@ fn sorted<'k>(
     Ok(replies)
 }
 
-/// The elements in the order of what `by` leads to, or of themselves.
+/// Sorts the elements by their `by` lookups, or by their own values.
 fn ordered<'k>(
     context: &'k Context<'_>,
     elements: Vec<Cow<'k, [u8]>>,
@@ -255,7 +254,7 @@ fn ordered<'k>(
     Ok(items.into_iter().map(|item| item.element).collect())
 }
 
-/// A weight as `strtod` reads it: blanks before it are skipped, and nothing at all is 0.
+/// Parses a weight like `strtod`: leading whitespace is skipped, and an empty string is 0.
 fn score_of(text: &[u8]) -> Result<f64, Error> {
     match text.trim_ascii_start() {
         [] if text.is_empty() => Ok(0.0),
@@ -267,8 +266,8 @@ fn score_of(text: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// What a pattern leads to for `element`: `#` is itself, `prefix*suffix` the string of that key,
-/// `prefix*suffix->field` a field of the hash of that key.
+/// Resolves a pattern for `element`: `#` is the element, `prefix*suffix` is that key's string, and
+/// `prefix*suffix->field` is a field of that key's hash.
 fn look_up<'k>(
     context: &'k Context<'_>,
     pattern: &[u8],
@@ -307,7 +306,7 @@ mod tests {
             ("SORT {a}x BY {a}w_* GET {a}* STORE b", KeyScope::Slot),
             ("SORT_RO {a}x BY {a}w_*", KeyScope::Slot),
             ("SORT_RO {a}x BY {a}w_* GET {b}*", KeyScope::All),
-            // An element may bring a tag of its own.
+            // An element may contain a hash tag of its own.
             ("SORT {a}x BY *{a}", KeyScope::All),
             ("SORT {a}x BY {*}{a}", KeyScope::All),
             ("SORT {a}x BY {}{a}*", KeyScope::All),

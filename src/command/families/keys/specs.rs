@@ -12,18 +12,18 @@ const fn keys(first: i32, last: i32) -> Keys {
     }
 }
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 pub(super) const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::Generic, id, name, arity, flags)
 }
 
-/// Id of `__expire`, the removal of keys that are past their expiry: the leader proposes it.
+/// Id of `__expire`, which the leader proposes to remove expired keys.
 pub const EXPIRE: u16 = 99;
 
-/// Id of `__evict`, by which the leader makes room.
+/// Id of `__evict`, which the leader proposes to evict a key.
 pub const EVICT: u16 = 98;
 
-/// Id of `__touch`, by which a follower tells what its clients have read.
+/// Id of `__touch`, by which a follower reports the keys that its clients have read.
 pub const TOUCH: u16 = 97;
 
 /// Ids of `RESTORE` and `RESTORE-ASKING`.

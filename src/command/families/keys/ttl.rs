@@ -7,7 +7,7 @@ use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::super::hash::remove_expired as remove_fields;
 
-/// The options behind the time.
+/// Parses the `NX`, `XX`, `GT` and `LT` options.
 fn conditions(args: Args<'_>) -> Result<Vec<Condition>, Error> {
     let conditions = args.iter_from(3).map(|option| {
         Condition::of_option(option).ok_or_else(|| {
@@ -97,7 +97,7 @@ pub(super) fn pttl<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
 pub(super) const EXPIRETIME: Handler = |context, args| expiry_reply(context, args, rounded_s);
 pub(super) const PEXPIRETIME: Handler = |context, args| expiry_reply(context, args, |at_ms| at_ms);
 
-/// `convert` of the key's expiry; -1 where it has none, -2 where there is no key.
+/// Replies with the key's expiry mapped by `convert`, -1 if it has none, or -2 if the key is missing.
 fn expiry_reply<'k>(
     context: &Context<'_>,
     args: Args<'_>,
@@ -114,8 +114,8 @@ fn rounded_s(time_ms: u64) -> u64 {
     (time_ms + 500) / 1000
 }
 
-/// `__evict key version`: what the leader proposes for a key that is to make room; the version is the one
-/// that it had then, 8 bytes little-endian. A key that was changed since is left alone.
+/// `__evict key version`: proposed by the leader to evict a key. `version` is the key's version when it was chosen (8
+/// bytes, little-endian). A key that has changed since is kept.
 pub(super) fn evict<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let version = args.get(2).try_into().map(u64::from_le_bytes);
     let version = version.map_err(|_| Error::SYNTAX)?;
@@ -123,19 +123,19 @@ pub(super) fn evict<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     Ok(Reply::count(is_evicted.into()))
 }
 
-/// `__touch key ..`: a follower's client has read these keys. That the runner notes, as for any read.
+/// `__touch key ..`: reports keys that a follower's clients have read. The runner records the access, as for any read.
 pub(super) fn touch<'k>(_context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(args.len() - 1))
 }
 
-/// `__expire key ..`: what the leader proposes for keys that it found past their expiry. A key
-/// that was set anew since is left alone.
+/// `__expire key ..`: proposed by the leader for keys that it found expired. A key that has been set again since is
+/// kept.
 pub(super) fn remove_expired<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let mut removed = 0;
     for key in args.iter_from(1) {
         removed += match context.write_handle().remove_expired(key) {
             true => 1,
-            // The fields of a hash expire each by itself.
+            // The key is live, but may be a hash with expired fields.
             false => remove_fields(context, key).unwrap_or(0),
         };
     }

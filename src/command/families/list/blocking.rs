@@ -1,5 +1,4 @@
-//! Commands that wait for an element where there is none. What waits is said in `blocking.rs`:
-//! the handlers do what can be done now.
+//! Blocking list commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes the waiting.
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
@@ -29,7 +28,7 @@ pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
     ..TIMEOUT_LAST
 };
 
-/// The list that elements go to is not waited for.
+/// Waits on the source list only.
 pub(super) const FOR_SOURCE: BlockingSpec = BlockingSpec {
     keys: 1,
     ..TIMEOUT_LAST
@@ -38,7 +37,7 @@ pub(super) const FOR_SOURCE: BlockingSpec = BlockingSpec {
 pub(super) const BLPOP: Handler = |context, args| pop(context, args, End::Left);
 pub(super) const BRPOP: Handler = |context, args| pop(context, args, End::Right);
 
-/// One element of the first list that is there.
+/// Pops one element from the first existing list.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     let last = args.len() - 1;
     parse_timeout_s(args.get(last), context.now_ms)?;

@@ -22,7 +22,7 @@ pub(super) fn lrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     Ok(Reply::Array(elements))
 }
 
-/// The place that an index names, which counts from the end where it is negative.
+/// Resolves an index, which counts from the end if negative. `None` if it is out of range.
 fn resolve_index(index: i64, len: usize) -> Option<usize> {
     let index = if index < 0 { index + len as i64 } else { index };
     usize::try_from(index).ok().filter(|index| *index < len)
@@ -45,7 +45,7 @@ pub(super) fn lset<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     let is_legacy = context.is_legacy;
     if let Some(mut list) = context.change::<List>(key)? {
         if is_legacy {
-            // The old and the new element both counted toward the encoding.
+            // In the legacy release, both the old and the new element count toward the encoding.
             list.push_back(args.get(3));
             list.update_encoding(limits);
             list.pop_back();
@@ -132,7 +132,7 @@ pub(super) fn ltrim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     if kept.is_empty() {
         context.remove(key);
     } else if let Some(mut list) = context.change::<List>(key)? {
-        // A change for WATCH, as in Redis, also where nothing is cut off.
+        // As in Redis, this counts as a change for WATCH even if nothing is trimmed.
         list.trim(kept.start, kept.end);
         list.update_encoding(limits);
     }

@@ -90,7 +90,7 @@ fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End, name: &str) -
     }
 }
 
-/// Takes one element off a list, and the key away with the last one.
+/// Pops one element, and deletes the key if the list becomes empty.
 #[inline]
 pub(super) fn pop_one(
     context: &mut Context<'_>,
@@ -111,7 +111,7 @@ pub(super) fn pop_one(
     Ok(text)
 }
 
-/// Takes up to `limit` elements off a list; `None` when there is no list.
+/// Pops up to `limit` elements. Returns `None` if the key is missing.
 fn pop_many(
     context: &mut Context<'_>,
     key: &[u8],
@@ -139,7 +139,7 @@ fn pop_many(
     Ok(Some(elements))
 }
 
-/// An element that left its list, as a reply.
+/// The reply for a popped element.
 pub(super) fn owned(text: Text) -> Reply<'static> {
     Reply::Bulk(text.as_bytes().into_owned().into())
 }
@@ -166,7 +166,7 @@ pub(super) fn transfer<'k>(
     }
     context.peek::<List>(destination)?;
     let limits = context.catalog.encodings();
-    // A list of one that moves onto itself must not lose its key (and its expiry) in between.
+    // Rotating a one-element list must not delete the key, and with it the expiry.
     if source == destination {
         let is_legacy = context.is_legacy;
         let Some(mut list) = context.change::<List>(source)? else {

@@ -1,5 +1,4 @@
-//! List commands: at the ends (`ends`), the same where an element may be waited for (`blocking`), and in
-//! between (`elements`).
+//! List commands: pushes and pops (`ends`), blocking pops (`blocking`), and access by index or value (`elements`).
 
 mod blocking;
 mod elements;
@@ -12,10 +11,10 @@ const TWO_KEYS: Keys = Keys::from_first(2, 1);
 const KEYS_AND_TIMEOUT: Keys = Keys::from_first(-2, 1);
 const BLOCKING: Flags = Flags::WRITE.or(Flags::BLOCKING);
 
-/// What takes as many as it is told.
+/// Flags of a pop, whose cost depends on its count argument.
 const POP: Flags = Flags::WRITE_FAST.or(Flags::VARIABLE_COST);
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::List, id, name, arity, flags)
 }

@@ -10,10 +10,10 @@ use crate::resp::{Args, Error, Reply};
 
 use super::{limits, payload};
 
-/// A flag's place.
+/// An accessor for one flag.
 type Flag = fn(&mut ScriptFlags) -> &mut bool;
 
-/// The flags of functions by their bits in the catalog, with Redis' names.
+/// Function flags with their Redis names, in the order of their bits in the catalog.
 const FLAGS: [(&str, Flag); 5] = [
     ("no-writes", |flags| &mut flags.no_writes),
     ("allow-oom", |flags| &mut flags.allow_oom),
@@ -24,7 +24,7 @@ const FLAGS: [(&str, Flag); 5] = [
     }),
 ];
 
-/// Flags out of their bits.
+/// Decodes the catalog's flag bits.
 pub fn flags_of(bits: u8) -> ScriptFlags {
     let mut flags = ScriptFlags::default();
     for (bit, (_, flag)) in FLAGS.iter().enumerate() {
@@ -39,19 +39,19 @@ fn bits_of(mut flags: ScriptFlags) -> u8 {
         .sum()
 }
 
-/// What to do where a library of the name is there already.
+/// How `FUNCTION RESTORE` treats existing libraries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Policy {
-    /// All others go first.
+    /// Delete all existing libraries first.
     Flush,
     Append,
     Replace,
 }
 
-/// Adds a library to `change`, which begins with `catalog`. Answers its name.
+/// Adds a library to `change` and to the working copy `catalog`. Returns the library's name.
 ///
 /// # Errors
-/// As Redis: what is wrong with the code, or a name that is taken.
+/// Redis' errors for invalid code or a name that is taken.
 fn add(
     catalog: &mut Catalog,
     change: &mut Change,
@@ -125,7 +125,7 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
 pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let name = args.get(2);
     let catalog = context.latest_catalog();
-    // As in `add`.
+    // A partitioned cluster may get the command once per group, as in `add`.
     if catalog.library(name).is_none() && !catalog.is_partitioned() {
         return Err(Error::fixed("ERR Library not found"));
     }
@@ -135,7 +135,7 @@ pub fn delete<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::Ok)
 }
 
-/// What removes every library.
+/// The catalog change that removes every library.
 fn without_libraries(catalog: &Catalog) -> Change {
     let mut change = Change::default();
     for (name, _) in catalog.libraries() {
@@ -254,7 +254,7 @@ fn describe(function: &Function<'_>) -> Reply<'static> {
     ])
 }
 
-/// No script runs while this does.
+/// `FUNCTION STATS`. `running_script` is always null, because no script runs concurrently with this command.
 pub fn stats<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
     let catalog = context.latest_catalog();
     let lua = vec![

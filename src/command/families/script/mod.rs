@@ -1,5 +1,4 @@
-//! What the catalog keeps of scripts and functions, and the commands that change it. Not done here:
-//! running them (`eval.rs`).
+//! `SCRIPT` and `FUNCTION`: the commands that manage scripts and libraries in the catalog. `eval.rs` runs the code.
 
 pub(in crate::command) mod functions;
 mod payload;

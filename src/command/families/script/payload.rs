@@ -1,16 +1,16 @@
-//! What `FUNCTION DUMP` gives and `FUNCTION RESTORE` takes: Redis' own format, so that libraries move
-//! between the two. The content is, for each library, the byte 245 and its code as a string.
+//! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`, interchangeable with Redis'. For each library it has the byte
+//! 245 and the source code as a string.
 
 use crate::limits::LIBRARIES_BYTES_MAX;
 use crate::rdb::{FUNCTIONS_VERSION, Reader, put_string, seal, unseal};
 use crate::resp::Error;
 
-/// What stands before a library.
+/// The opcode before each library.
 const LIBRARY: u8 = 245;
 
 const BAD_FORMAT: Error = Error::fixed("ERR payload is corrupt or does not contain functions");
 
-/// The payload of libraries with these codes.
+/// Encodes libraries' source code as a payload.
 pub(super) fn write<'c>(codes: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for code in codes {
@@ -21,10 +21,10 @@ pub(super) fn write<'c>(codes: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
     payload
 }
 
-/// The codes of a payload's libraries.
+/// Decodes the source code of each library in a payload.
 ///
 /// # Errors
-/// As Redis where version or checksum are wrong; where there is something else in it.
+/// The version or checksum is wrong, or the payload contains something other than libraries.
 pub(super) fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     let (content, _) = unseal(payload).ok_or(Error::fixed(
         "ERR DUMP payload version or checksum are wrong",

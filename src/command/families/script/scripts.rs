@@ -35,7 +35,7 @@ impl Sha {
         Sha(digits)
     }
 
-    /// The argument of `EVALSHA`, in either case. `None` if no script can have it.
+    /// Parses the argument of `EVALSHA`, ignoring case. `None` unless it is 40 ASCII bytes.
     pub fn parse(text: &[u8]) -> Option<Sha> {
         let digits: [u8; 40] = text.try_into().ok()?;
         digits
@@ -56,7 +56,7 @@ pub fn load<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     cache(context, args.get(2), true)
 }
 
-/// What `EVAL_RO` brings is kept as what `EVAL` brings.
+/// `__script`: caches a script sent with `EVAL_RO`, as `EVAL` would.
 pub fn cache_evaluated<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     cache(context, args.get(1), false)
 }

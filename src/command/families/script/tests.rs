@@ -1,4 +1,4 @@
-//! What scripts may call, and what they did at cluster version 1.
+//! Tests of the commands that scripts may call, and of script behaviour at cluster version 1.
 
 use crate::catalog::version;
 use crate::command::golden::Scene;
@@ -14,7 +14,7 @@ fn eval(scene: &mut Scene, script: &str) -> String {
     call(scene, &["eval", script, "0"])
 }
 
-/// Scripts with a part of their reply, and what they leave in the key `at`, as release 1286908 gave them.
+/// (script, part of its reply, final value of the key `at`), as recorded from release 1286908.
 const RELEASED: &[(&str, &str, &str)] = &[
     (
         "return table.concat({tostring({}), tostring(collectgarbage('count')), redis.REDIS_VERSION}, ' ')",
@@ -133,7 +133,7 @@ const REFUSED: &[&str] = &[
     "slowlog|",
 ];
 
-/// Commands that Redis does not have, and that ask about the node.
+/// Whether this is a node-level command that a Redis server does not have.
 fn is_ours(spec: &Spec) -> bool {
     let names = ["raft", "sentinel", "with"];
     names.iter().any(|name| spec.name.starts_with(name))
@@ -192,7 +192,7 @@ fn keyless_commands_in_scripts_reply_deterministically() {
             "-ERR value is not an integer or out of range|",
         ),
         ("'cluster', 'keyslot', 'foo'", ":12182|"),
-        // Nobody has counted.
+        // No subscriber counts were collected.
         ("'publish', 'c', 'm'", ":1|"),
         ("'pubsub', 'numsub', 'c'", "*2|$1|c|:1|"),
     ] {

@@ -1,4 +1,4 @@
-//! Several sets at once.
+//! `SINTER`, `SUNION`, `SDIFF` and their variants.
 
 use crate::command::context::Context;
 use crate::command::families::argument::at_least;
@@ -43,7 +43,7 @@ pub(super) fn sintercard<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     Ok(Reply::count(intersection(sets).take(limit).count()))
 }
 
-/// The sets behind the keys; `None` where there is none.
+/// Looks up each key's set; `None` for a missing key.
 fn sets<'c, 'a>(
     context: &'c Context<'_>,
     keys: impl Iterator<Item = &'a [u8]>,
@@ -79,7 +79,7 @@ fn store<'k>(context: &'k mut Context<'_>, args: Args<'_>, operation: Operation)
 /// The members that every set has, in the order of the smallest. O(N * M) for N members of the
 /// smallest of M sets.
 fn intersection<'c>(sets: Vec<Option<&'c Set>>) -> impl Iterator<Item = Member<'c>> {
-    // One set that is absent leaves nothing.
+    // A missing set makes the intersection empty.
     let mut sets: Vec<&'c Set> = sets
         .into_iter()
         .collect::<Option<Vec<_>>>()

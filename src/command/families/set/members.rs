@@ -1,4 +1,4 @@
-//! Single sets.
+//! Commands on a set's members.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{count, negatable};

@@ -11,12 +11,12 @@ use crate::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
 use super::idempotency::{self, Message};
 use super::{delete, ids};
 
-/// The id that a new entry is to have.
+/// The id argument of `XADD`.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NewId {
-    /// `*`: the entry's time.
+    /// `*`: generated from the log entry's time.
     Now,
-    /// `ms-*`: the next one of this time.
+    /// `ms-*`: the next sequence number in this millisecond.
     At(u64),
     Given(StreamId),
 }
@@ -32,7 +32,7 @@ impl NewId {
         }
     }
 
-    /// The id in a stream whose last one is `last`.
+    /// Resolves the id for a stream whose last id is `last`.
     fn resolve(self, last: StreamId, now_ms: u64) -> Result<StreamId, Error> {
         let first_of = |ms| StreamId { ms, seq: 0 };
         let id = match self {
@@ -53,10 +53,10 @@ impl NewId {
 pub(super) enum Syntax {
     /// Cluster version 1: those of Redis 7.2.
     V1,
-    /// What a client may send to Redis 8.8.
+    /// The syntax that Redis 8.8 accepts from clients.
     Client,
-    /// Also what Redis sends to its replicas: `IDMP` with the id that the entry got, and `LIMIT` after it has
-    /// made an approximate trim exact.
+    /// Also the forms that Redis sends to replicas: `IDMP` with an explicit id, and `LIMIT` on an approximate trim that
+    /// was rewritten as exact.
     Replicated,
 }
 
@@ -70,15 +70,15 @@ impl Syntax {
     }
 }
 
-/// What stands between key and fields: `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid]
+/// The options between key and fields: `[NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO pid|IDMP pid iid]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] id`. `XTRIM` has only those about trimming.
 pub(super) struct Options<'a> {
     pub must_exist: bool,
     pub trim: Option<Trim>,
     pub message: Option<Message<'a>>,
-    /// `None` where the arguments end before it.
+    /// `None` if the arguments end before the id.
     pub id: Option<NewId>,
-    /// Where the fields begin.
+    /// The argument index of the first field.
     pub fields_at: usize,
 }
 
@@ -102,7 +102,7 @@ impl<'a> Options<'a> {
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
-                // A mark with nothing behind it is taken for the threshold.
+                // A final `=` or `~` is parsed as the threshold.
                 let operator = value
                     .filter(|operator| at + 2 < args.len() && matches!(operator, [b'=' | b'~']));
                 is_approximate = operator.is_some_and(|operator| operator == b"~");
@@ -169,7 +169,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// How many entries a trim removes at most, where `LIMIT` says `given`.
+/// The most entries that a trim may remove, given its `LIMIT` option.
 fn trim_limit(
     given: Option<usize>,
     is_approximate: bool,
@@ -198,9 +198,9 @@ fn non_negative(argument: &[u8], text: &'static str) -> Result<usize, Error> {
     usize::try_from(integer(argument)?).map_err(|_| Error::fixed(text))
 }
 
-/// How many entries an approximate trim takes at most, as in Redis.
+/// The default `LIMIT` of an approximate trim, as in Redis.
 fn default_trim_limit(limits: &EncodingLimits) -> usize {
-    // Where blocks have no limit, they count as if they had the usual one.
+    // If the block size is unlimited, use the default size.
     let entries = match limits.stream_entries {
         0 => EncodingLimits::default().stream_entries,
         entries => entries,
@@ -236,7 +236,7 @@ pub(super) fn xadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
         None => StreamId::MIN,
     };
     let message = message.map(|message| (message.producer, message.iid(args, fields_at)));
-    // A source has decided already, by its own clock: it sends the id of a new entry, and `*` for a duplicate.
+    // The source has already deduplicated by its own clock: it sends the id of a new entry, and `*` for a duplicate.
     if let (Some((producer, iid)), NewId::Now) = (&message, id) {
         match idempotency::count_duplicate(context, key, producer, iid)? {
             Some(original) => return Ok(ids::reply(original)),

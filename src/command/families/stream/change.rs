@@ -39,7 +39,7 @@ pub(super) fn xsetid<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 ));
             }
-            // `0-0` says nothing.
+            // `0-0` means unspecified.
             deleted = Some(id).filter(|id| *id != StreamId::MIN);
         } else {
             return Err(Error::SYNTAX);

@@ -1,4 +1,4 @@
-//! Pending entries that go to another consumer: `XCLAIM`, `XAUTOCLAIM`.
+//! `XCLAIM` and `XAUTOCLAIM`: reassigning pending entries to another consumer.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -9,21 +9,21 @@ use crate::value::{Claim, Claimed, Stream, StreamId};
 
 use super::{CONSUMER_CREATED, ids, rules};
 
-/// Pending entries that `XAUTOCLAIM` looks at for each that it may claim.
+/// `XAUTOCLAIM` examines at most `COUNT` times this many pending entries.
 const SCAN_FACTOR: usize = 10;
 
-/// Entries that it claims unless `COUNT` says otherwise.
+/// The default `COUNT` of `XAUTOCLAIM`.
 const COUNT: usize = 100;
 
 /// The highest `COUNT`, as in Redis.
 const COUNT_MAX: usize = i64::MAX as usize / size_of::<StreamId>();
 
-/// A number of milliseconds, a count or the like.
+/// Parses an integer argument; `what` names it in the error.
 fn number(argument: &[u8], what: &str) -> Result<i64, Error> {
     parse_int(argument).ok_or_else(|| Error::new(format!("ERR Invalid {what}")))
 }
 
-/// Checks that the group is there.
+/// Checks that the group exists.
 fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
     let stream = context.read::<Stream>(args.get(1))?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
@@ -33,7 +33,7 @@ fn check_group(context: &Context<'_>, args: Args<'_>) -> Result<(), Error> {
     }
 }
 
-/// Has the consumer of a claim join its group if need be, and lets `act` claim.
+/// Creates the claiming consumer if needed, then runs `act` on the stream.
 fn with_consumer<R>(
     context: &mut Context<'_>,
     key: &[u8],
@@ -56,7 +56,7 @@ fn with_consumer<R>(
     Ok(Some(result))
 }
 
-/// Entries that were claimed, or their ids alone.
+/// The reply for claimed entries: full entries, or only ids.
 fn entries<'k>(
     context: &'k Context<'_>,
     key: &[u8],
@@ -71,7 +71,7 @@ fn entries<'k>(
     Ok(Reply::Array(replies.collect()))
 }
 
-/// What stands behind the ids of an `XCLAIM`.
+/// The options after the ids of an `XCLAIM`.
 #[derive(Default)]
 struct Options {
     delivered_ms: Option<i64>,
@@ -122,11 +122,11 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     let (key, now_ms) = (args.get(1), context.now_ms);
     check_group(context, args)?;
     let idle_ms_min = number(args.get(4), "min-idle-time argument for XCLAIM")?;
-    // The first word that is no id begins the options.
+    // The options start at the first argument that is not an id.
     let given = args.iter_from(5).map_while(|id| ids::parse(id, 0).ok());
     let given: Vec<StreamId> = given.collect();
     let options = Options::parse(args, 5 + given.len(), now_ms)?;
-    // A time that makes no sense is taken for now, as in Redis.
+    // As in Redis, a negative or future time means now.
     let delivered_ms = options.delivered_ms.and_then(|ms| u64::try_from(ms).ok());
     let delivered_ms = delivered_ms.filter(|ms| *ms <= now_ms);
     let deliveries = options
@@ -162,13 +162,13 @@ pub(super) fn xclaim<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcom
     entries(context, key, claimed.unwrap_or_default(), options.only_ids)
 }
 
-/// What an `XAUTOCLAIM` comes to.
+/// The result of an `XAUTOCLAIM`.
 #[derive(Default)]
 struct AutoClaimResult {
     claimed: Vec<StreamId>,
-    /// Entries that were deleted, and are pending no more.
+    /// Deleted entries that were dropped from the pending list.
     deleted: Vec<StreamId>,
-    /// Where the next one goes on; `0-0` at the end.
+    /// The cursor for the next call; `0-0` at the end.
     next: StreamId,
 }
 

@@ -1,4 +1,4 @@
-//! Entries that are deleted with regard to groups: `XDELEX`, `XACKDEL`.
+//! `XDELEX` and `XACKDEL`: deletion that takes consumer groups into account.
 
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
@@ -21,7 +21,7 @@ pub(super) fn references_at(args: Args<'_>, at: usize) -> Option<References> {
 /// `[KEEPREF | DELREF | ACKED] IDS count id ..`, in any order.
 struct Request {
     references: References,
-    /// Where the ids begin, and how many there are.
+    /// The argument index of the first id; `ids` is their count.
     ids_at: usize,
     ids: usize,
 }
@@ -66,13 +66,13 @@ impl Request {
         ids.map(|id| ids::parse(id, 0)).collect()
     }
 
-    /// The reply where there is nothing at all.
+    /// The reply when none of the ids is found.
     fn not_found_reply(&self) -> Reply<'static> {
         Reply::Array(vec![Reply::Int(NOT_FOUND); self.ids])
     }
 }
 
-/// What is said of each id.
+/// The reply codes for each id.
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
@@ -83,11 +83,11 @@ pub(super) const XDELEX: Handler = |context, args| delete(context, args, None);
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id ..`
 pub(super) const XACKDEL: Handler = |context, args| delete(context, args, Some(args.get(2)));
 
-/// Deletes entries; with a group only those that are pending with it, which it acknowledges.
+/// Deletes entries. With a group, acknowledges and deletes only those that are pending in it.
 fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -> Outcome<'k> {
     let key = args.get(1);
     let stream = match group {
-        // A look at a group counts as one, as in Redis.
+        // As in Redis, the lookup for `XACKDEL` counts as a read.
         Some(_) => context.read::<Stream>(key)?,
         None => context.peek::<Stream>(key)?,
     };
@@ -97,7 +97,7 @@ fn delete<'k>(context: &mut Context<'_>, args: Args<'_>, group: Option<&[u8]>) -
         return Ok(request.not_found_reply());
     };
     let ids = request.ids(args)?;
-    // Nothing is marked as changed for what is not there.
+    // Do not mark the key as changed if no id is found.
     let exists = |id: &StreamId| stream.contains(*id) || stream.is_unacknowledged(*id);
     if !ids.iter().any(exists) {
         return Ok(request.not_found_reply());

@@ -1,4 +1,4 @@
-//! `XGROUP`: groups of consumers made, moved and removed.
+//! `XGROUP`: creates, repositions and deletes consumer groups and consumers.
 
 use crate::catalog::version;
 use crate::command::context::Context;
@@ -9,7 +9,7 @@ use crate::value::{Group, Stream, StreamId};
 
 use super::ids;
 
-/// Options behind the id.
+/// The options after the id.
 #[derive(Default)]
 struct Options {
     mkstream: bool,
@@ -49,7 +49,7 @@ impl Options {
     }
 }
 
-/// The stream that a subcommand is about.
+/// The stream at argument 2, which must exist.
 fn stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Error> {
     let stream = context.peek::<Stream>(args.get(2))?;
     stream.ok_or(Error::fixed(
@@ -58,7 +58,7 @@ fn stream<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Stream, Er
     ))
 }
 
-/// The group that is at argument 3.
+/// The group at argument 3, which must exist.
 fn group<'c>(context: &'c Context<'_>, args: Args<'_>) -> Result<&'c Group, Error> {
     let group = stream(context, args)?.group(args.get(3));
     group.ok_or_else(|| ids::no_group_of_key(args.get(2), args.get(3)))

@@ -17,12 +17,12 @@ use super::ids;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Message<'a> {
     pub producer: &'a [u8],
-    /// `None`: it is derived from the entry's fields.
+    /// `None` for `IDMPAUTO`, which derives the iid from the entry's fields.
     iid: Option<&'a [u8]>,
 }
 
 impl<'a> Message<'a> {
-    /// The option that begins at this argument, if one does.
+    /// Parses the option at argument `at`, if there is one.
     pub fn at(args: Args<'a>, at: usize) -> Option<Message<'a>> {
         let iid = match args.is(at, "idmp") {
             true => Some(args.at(at + 2)?),
@@ -39,7 +39,7 @@ impl<'a> Message<'a> {
     }
 
     /// # Errors
-    /// Where the producer's id or the iid is empty.
+    /// The producer id or the iid is empty.
     pub fn check(self) -> Result<(), Error> {
         Err(Error::fixed(match (self.producer, self.iid) {
             ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
@@ -81,7 +81,7 @@ fn find(stream: &Stream, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<Str
     stream.idempotency()?.find(producer, iid, now_ms)
 }
 
-/// If the stream remembers this message, counts the duplicate and answers the id of the original.
+/// If the stream has recorded this message, counts the duplicate and returns the original's id.
 pub(super) fn count_duplicate(
     context: &mut Context<'_>,
     key: &[u8],

@@ -1,11 +1,11 @@
-//! Ids as clients write and read them.
+//! Parsing and formatting of stream ids, and shared replies and errors.
 
 use crate::resp::{Args, Error, Reply};
 use crate::value::{StreamEntry, StreamId};
 
 const INVALID: Error = Error::fixed("ERR Invalid stream ID specified as stream command argument");
 
-/// `ms-seq`, or `ms` alone, which has `seq` in its place.
+/// Parses `ms-seq`, or a bare `ms` with `seq` as the default sequence number.
 ///
 /// # Errors
 /// `ERR Invalid stream ID specified as stream command argument`
@@ -20,7 +20,7 @@ pub(super) fn parse(argument: &[u8], seq: u64) -> Result<StreamId, Error> {
     }
 }
 
-/// The first id of a range, see [`bound`].
+/// Parses the start of a range; see [`bound`].
 pub(super) fn start(argument: &[u8]) -> Result<StreamId, Error> {
     let message = "ERR invalid start ID for the interval";
     bound(argument, 0, StreamId::next, message)
@@ -35,11 +35,11 @@ pub(super) fn interval(from: &[u8], to: &[u8]) -> Result<(StreamId, StreamId), E
     ))
 }
 
-/// An end of a range, in which a time alone has `seq` behind it: an id, `-`, or `+`. What begins with a
-/// bracket is not part of the range: the id that `inward` gives stands for it.
+/// Parses a range bound: an id, `-` or `+`. `seq` is the default sequence number. A leading `(` makes the bound
+/// exclusive, and `inward` steps to the adjacent id inside the range.
 ///
 /// # Errors
-/// `message` where no id is left.
+/// `message` if an exclusive bound has no adjacent id.
 fn bound(
     argument: &[u8],
     seq: u64,
@@ -74,7 +74,7 @@ pub(super) fn reply(id: StreamId) -> Reply<'static> {
     Reply::bulk_owned(text(id))
 }
 
-/// A key or its group is not there.
+/// The error for a missing key or group.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());
     Error::new(format!(
@@ -82,7 +82,7 @@ pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-/// A key that is there has no such group.
+/// The error for a missing group of an existing key.
 pub(super) fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (key.escape_ascii(), group.escape_ascii());
     Error::new(format!(
@@ -90,7 +90,7 @@ pub(super) fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-/// What stands behind a subcommand is not what it takes.
+/// The error for a subcommand's invalid arguments.
 pub(super) fn wrong_subcommand(args: Args<'_>) -> Error {
     Error::new(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
@@ -99,12 +99,12 @@ pub(super) fn wrong_subcommand(args: Args<'_>) -> Error {
     ))
 }
 
-/// An entry as every reply has it: its id, and its fields with their values.
+/// The reply for an entry: its id, and its fields with their values.
 pub(super) fn entry(entry: StreamEntry<'_>) -> Reply<'_> {
     Reply::Array(entry_parts(entry).into())
 }
 
-/// The same as two parts.
+/// The two elements of [`entry`]'s reply.
 pub(super) fn entry_parts(entry: StreamEntry<'_>) -> [Reply<'_>; 2] {
     let fields = entry.fields();
     let fields = fields.flat_map(|(name, value)| [Reply::bulk(name), Reply::bulk(value)]);

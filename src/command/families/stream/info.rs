@@ -1,7 +1,7 @@
-//! `XINFO`: what is known of a stream as a whole, of its groups, and of their consumers.
+//! `XINFO`: describes a stream, its groups and their consumers.
 //!
-//! The fields that Redis 8.6 and 8.8 add appear only where they have something to say: clients for the version that
-//! a node announces may reject a field that they do not know.
+//! The fields that Redis 8.6 and 8.8 add appear only if the stream uses those features: clients for the version that a
+//! node announces may reject unknown fields.
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
@@ -11,10 +11,10 @@ use crate::value::{Consumer, Group, Idempotency, Pending, Stream, StreamId, Stre
 
 use super::{ids, rules};
 
-/// Entries, and pending ones of each group, that `FULL` shows unless `COUNT` says otherwise.
+/// The default `COUNT` of `FULL`, for entries and for each group's pending entries.
 const COUNT: usize = 10;
 
-/// `XINFO STREAM key [FULL [COUNT count]]`. Redis keeps a stream's blocks in a radix tree.
+/// `XINFO STREAM key [FULL [COUNT count]]`. The `radix-tree-*` fields are derived from the block count.
 pub(super) fn stream<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let (rules, now_ms) = (rules(context), context.now_ms);
     let stream = context.read::<Stream>(args.get(2))?;
@@ -111,7 +111,7 @@ pub(super) fn consumers<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Out
     Ok(Reply::Array(consumers.collect()))
 }
 
-/// A group with its consumers, and of each as many pending entries.
+/// The `FULL` reply for a group and its consumers, with up to `count` pending entries each.
 fn full_group<'k>(
     stream: &'k Stream,
     name: &'k [u8],
@@ -155,7 +155,7 @@ fn full_consumer<'k>(group: &'k Group, consumer: &'k Consumer, count: usize) -> 
     ])
 }
 
-/// Its id, when it was delivered, and how often.
+/// A pending entry's id, delivery time and delivery count.
 fn pending_fields(pending: Pending) -> [Reply<'static>; 3] {
     [
         ids::reply(pending.id),

@@ -1,10 +1,10 @@
-//! Stream commands: what adds and trims (`add`), ranges (`range`), reading on from an id (`read`), changes
-//! of what is there (`change`, `delete`), and what is known of the whole (`info`).
+//! Stream commands: appending and trimming (`add`), range queries (`range`), `XREAD` (`read`), deletion and metadata
+//! (`change`, `delete`), and `XINFO` (`info`).
 //!
-//! For groups of consumers: the groups themselves (`group`), reading for one (`read_group`), what is pending
-//! (`pending`), and who takes it over (`claim`). Propagation to Redis replicas: `propagation`.
+//! Consumer groups: `XGROUP` (`group`), `XREADGROUP` (`read_group`), pending entries (`pending`) and claims (`claim`).
+//! `propagation` translates stream commands for Redis replicas.
 //!
-//! `nack` gives pending entries back to their group, and `idempotency` is about producers that may repeat a message.
+//! `nack` returns pending entries to their group, and `idempotency` deduplicates producers' messages.
 
 mod add;
 mod change;
@@ -38,10 +38,10 @@ pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {
     }
 }
 
-/// What Redis calls it when a consumer asks for the first time.
+/// Redis' keyspace event for a new consumer.
 const CONSUMER_CREATED: &str = "xgroup-createconsumer";
 
-/// A command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec {
         since: "5.0.0",

@@ -1,4 +1,4 @@
-//! `XNACK`: pending entries are taken from their consumers without being acknowledged.
+//! `XNACK`: releases pending entries from their consumers without acknowledging them.
 
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, integer};
@@ -8,7 +8,7 @@ use crate::value::{Stream, StreamId, StreamRules};
 
 use super::ids;
 
-/// What becomes of an entry's delivery count.
+/// The change to an entry's delivery count.
 #[derive(Debug, Clone, Copy)]
 enum Deliveries {
     /// `SILENT`: the last delivery does not count.
@@ -22,7 +22,7 @@ enum Deliveries {
 /// `SILENT|FAIL|FATAL`, then `IDS count id ..`, `[RETRYCOUNT count]` and `[FORCE]` in any order.
 pub(super) struct Request {
     deliveries: Deliveries,
-    /// An entry that is not pending becomes so.
+    /// `FORCE`: an entry that is not pending is made pending.
     force: bool,
     pub ids: Vec<StreamId>,
 }

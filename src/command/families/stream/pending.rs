@@ -29,7 +29,7 @@ pub(super) fn xack<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<
     Ok(Reply::count(acknowledged.unwrap_or(0)))
 }
 
-/// Which pending entries are asked for: `[IDLE min-idle-time] start end count [consumer]`.
+/// The filter of `XPENDING`: `[IDLE min-idle-time] start end count [consumer]`.
 struct Filter<'a> {
     idle_ms_min: u64,
     from: StreamId,
@@ -99,7 +99,7 @@ pub(super) fn xpending<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     Ok(Reply::Array(selected.map(to_reply).collect()))
 }
 
-/// How many entries are pending, between which ids, and with whom.
+/// The summary reply: the pending count, the lowest and highest id, and each consumer's count.
 fn summary(group: &Group) -> Reply<'_> {
     let Some((first, last)) = group.pending_bounds() else {
         let nothing = vec![Reply::Int(0), Reply::Null, Reply::Null, Reply::NullArray];

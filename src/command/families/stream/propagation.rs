@@ -1,5 +1,5 @@
-//! Propagation of stream commands to Redis replicas: where a command has an entry's fields, and the pending entries
-//! after a command that delivered, claimed or released some.
+//! Propagates stream commands to Redis replicas: added and trimmed entries, and the pending state after a delivery,
+//! claim or release.
 //!
 //! Redis and Valkey get only Redis 7.0 commands. So they lack idempotent producers, and a released entry belongs to the
 //! consumer with the empty name, delivered at time 0: as idle as it is here. A quorate replica gets that state too,
@@ -15,13 +15,13 @@ use super::add::{Options, Syntax};
 use super::request::Request;
 use super::{CONSUMER_CREATED, ids, nack};
 
-/// Entries that a command has answered with, by their keys where it names several.
+/// The entry ids in a command's reply, grouped by key.
 pub type IdsByKey = Vec<(Vec<u8>, Vec<StreamId>)>;
 
-/// Takes a command.
+/// A sink for propagated commands.
 type Emit<'p> = dyn FnMut(&[&[u8]]) + 'p;
 
-/// Tells of the entry that an `XADD` has added with this id.
+/// Propagates an `XADD` with the id that it assigned.
 pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
     let options = Options::parse(args, true, Syntax::Replicated, &EncodingLimits::default());
     let (fields_at, message) = options.map_or((args.len(), None), |options| {
@@ -47,16 +47,16 @@ pub fn propagate_add(args: Args<'_>, id: &[u8], emit: &mut Emit<'_>) {
     emit_with_fields(&[b"XADD", key, id]);
 }
 
-/// What a trim with `DELREF` or `ACKED` may do that the stream's new length does not tell.
+/// The effects of a `DELREF` or `ACKED` trim that the stream's new length does not convey.
 #[derive(Default)]
 pub struct TrimEffects {
     references: References,
-    /// A superset of the ids that it deletes out of order, or that stop being pending.
+    /// A superset of the ids that the trim deletes out of order or removes from pending lists.
     ids: Vec<StreamId>,
 }
 
 impl TrimEffects {
-    /// Of an `XADD` or `XTRIM` that is about to run. Costs as much as the trim itself.
+    /// Computes the effects before an `XADD` or `XTRIM` runs. Costs as much as the trim itself.
     pub fn before(spec: &Spec, context: &Context<'_>, args: Args<'_>) -> Option<TrimEffects> {
         let (is_add, limits) = (spec.name == "xadd", context.catalog.encodings());
         let options = Options::parse(args, is_add, Syntax::of(context), limits).ok()?;
@@ -64,7 +64,7 @@ impl TrimEffects {
             .trim
             .filter(|trim| trim.references != References::Keep)?;
         let to = match trim.to {
-            // The new entry is not there yet.
+            // Allow for the entry that `XADD` is about to append.
             TrimTo::Length(length) => TrimTo::Length(length.saturating_sub(is_add.into())),
             to => to,
         };
@@ -75,7 +75,7 @@ impl TrimEffects {
         })
     }
 
-    /// Tells how a stream was trimmed; `added` is the id of the entry that the command added.
+    /// Propagates the trim. `added` is the id of the entry that the command appended.
     pub fn propagate(
         &self,
         key: &[u8],
@@ -102,7 +102,7 @@ impl TrimEffects {
                 emit_ids(&[b"XDEL", key], &holes, emit);
             }
         }
-        // What else has gone was at the front.
+        // All other trimmed entries were at the front.
         emit(&[
             b"XTRIM",
             key,
@@ -112,8 +112,8 @@ impl TrimEffects {
     }
 }
 
-/// Tells which entries an `XNACK` has released. False, and nothing is told, where one of them was deleted: no command
-/// of Redis 7.0 changes its owner.
+/// Propagates an `XNACK`. Returns false and emits nothing if a released entry was deleted, because no Redis 7.0 command
+/// can change such an entry's owner.
 pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> bool {
     let (key, name) = (args.get(1), args.get(2));
     let (Some(group), Ok(request)) = (stream.group(name), nack::Request::parse(args)) else {
@@ -142,7 +142,7 @@ pub fn propagate_nack(stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) -> b
     all_exist
 }
 
-/// The entries in a reply. Of `XCLAIM` none: it names them itself, with those that were gone.
+/// Extracts the entry ids from a reply. Empty for `XCLAIM`, whose arguments list them, including deleted ones.
 pub fn reply_ids(name: &str, reply: &Reply<'_>) -> IdsByKey {
     let of_key = |key: &Reply<'_>, entries: &Reply<'_>| match key {
         Reply::Bulk(key) => Some((key.to_vec(), ids_in(entries))),
@@ -162,7 +162,7 @@ pub fn reply_ids(name: &str, reply: &Reply<'_>) -> IdsByKey {
             });
             pairs.collect()
         }
-        // Where the next one goes on, what was claimed, what was gone.
+        // The reply has the cursor, the claimed entries and the deleted ids.
         ("xautoclaim", Reply::Array(items)) => {
             let ids = items.iter().skip(1).flat_map(ids_in);
             vec![(Vec::new(), ids.collect())]
@@ -189,8 +189,8 @@ fn ids_in(entries: &Reply<'_>) -> Vec<StreamId> {
     ids.collect()
 }
 
-/// What an `XREADGROUP` with `CLAIM` that is about to run may find pending and deleted: then it is pending no more, and
-/// the reply does not say so. O(pending) where something is pending for long enough, else O(1).
+/// The deleted entries that an `XREADGROUP .. CLAIM` about to run may drop from the pending list; its reply omits them.
+/// O(pending) if any entry is idle long enough, else O(1).
 pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     let request = Request::parse(args, true, context.now_ms).ok();
     let claims = request.and_then(|request| {
@@ -215,7 +215,7 @@ pub fn deleted_pending(context: &Context<'_>, args: Args<'_>) -> IdsByKey {
     deleted.collect()
 }
 
-/// Tells who has the entries of an `XREADGROUP`, `XCLAIM` or `XAUTOCLAIM`, and how far the group is.
+/// Propagates the entry owners and the group's position after `XREADGROUP`, `XCLAIM` or `XAUTOCLAIM`.
 pub fn propagate_delivery(
     spec: &Spec,
     context: &Context<'_>,
@@ -226,7 +226,7 @@ pub fn propagate_delivery(
     let request = Request::parse(args, true, context.now_ms).ok();
     let reader = request.and_then(|request| Some((request.reader?, request.claim_idle_ms)));
     let (name, consumer, tracks_pending) = match (spec.name, reader) {
-        // What is claimed is pending even where what is new is not.
+        // Claimed entries stay pending even with `NOACK`.
         ("xreadgroup", Some((reader, claims_ms))) => {
             let tracks_pending = reader.needs_ack || claims_ms.is_some();
             (reader.group, reader.consumer, tracks_pending)
@@ -261,7 +261,7 @@ pub fn propagate_delivery(
         let stream = entry.and_then(EntryRef::read::<Stream>);
         if let Some((stream, group)) = stream.and_then(|one| Some((one, one.group(name)?))) {
             let ids = ids.into_iter().filter(|id| {
-                // One that was deleted while it was pending stays as it was.
+                // Skip an entry that is deleted but still pending: its state is unchanged.
                 tracks_pending && (stream.contains(*id) || group.pending_at(*id).is_none())
             });
             propagate_pending(key, name, group, ids, emit);
@@ -269,7 +269,7 @@ pub fn propagate_delivery(
     }
 }
 
-/// Tells with whom entries are pending, which of them are not, and how far the group is.
+/// Emits `XCLAIM` for the pending `ids`, `XACK` for the others, and then the group's position.
 fn propagate_pending(
     key: &[u8],
     name: &[u8],
@@ -316,7 +316,7 @@ fn propagate_pending(
     }
 }
 
-/// Tells which entries of an `XACKDEL` or `XDELEX` are not there any more, and with which groups they are not pending.
+/// Propagates an `XACKDEL` or `XDELEX` as an `XACK` per group and an `XDEL`.
 pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut Emit<'_>) {
     let key = args.get(1);
     let first = if spec.name == "xackdel" { 3 } else { 2 };
@@ -336,7 +336,7 @@ pub fn propagate_delete(spec: &Spec, stream: &Stream, args: Args<'_>, emit: &mut
     emit_ids(&[b"XDEL", key], &texts(&|id| !stream.contains(id)), emit);
 }
 
-/// A command with ids at its end, if there are any.
+/// Emits a command followed by `ids`, unless there are none.
 fn emit_ids(first: &[&[u8]], ids: &[Vec<u8>], emit: &mut Emit<'_>) {
     if !ids.is_empty() {
         let ids = ids.iter().map(Vec::as_slice);

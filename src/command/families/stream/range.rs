@@ -1,4 +1,4 @@
-//! Parts of a stream by ids.
+//! `XLEN`, `XRANGE` and `XREVRANGE`.
 
 use crate::command::context::Context;
 use crate::command::families::argument::integer;

@@ -1,6 +1,6 @@
 //! `XREAD`: entries after given ids, from several streams at once.
 //!
-//! Where there is nothing, a request with `BLOCK` waits as `blocking.rs` says.
+//! With `BLOCK`, a request that finds no entries waits; see `blocking.rs`.
 
 use crate::catalog::version;
 use crate::command::blocking::BlockingSpec;
@@ -12,7 +12,7 @@ use crate::value::{Stream, StreamId, ValueRef};
 use super::ids;
 use super::request::{Request, UNBALANCED, reply};
 
-/// Every reader may find something in a stream, since reading takes nothing away.
+/// A non-empty stream may serve every waiter, since reading removes nothing.
 pub(super) const WAITS: BlockingSpec = BlockingSpec {
     timeout_ms: |args| Request::parse(args, false, 0).ok()?.timeout_ms,
     keys: usize::MAX,
@@ -26,7 +26,7 @@ pub(super) const WAITS: BlockingSpec = BlockingSpec {
     group_reader: None,
 };
 
-/// The arguments with the ids that `$` and `+` mean now: whatever comes from here on is behind them.
+/// The arguments for a retry, with `$` and `+` resolved to their current ids, so that no later entry is missed.
 fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_vec).collect();
     let request = Request::parse(args, false, context.now_ms);
@@ -39,8 +39,8 @@ fn retry_args(context: &Context<'_>, args: Args<'_>) -> Vec<Vec<u8>> {
     words
 }
 
-/// The id behind which a stream is to be read: `$` is its last one; `+`, as in newer versions of Redis, the
-/// one before its newest entry.
+/// Resolves the id after which to read: `$` is the stream's last id; `+`, as in newer Redis versions, is the id just
+/// before its newest entry.
 fn id_of(stream: Option<&Stream>, id: &[u8]) -> Result<StreamId, Error> {
     match id {
         b"$" => Ok(stream.map_or(StreamId::MIN, Stream::last_id)),

@@ -1,7 +1,7 @@
-//! `XREADGROUP`: entries that go to one consumer of a group, and what it has not acknowledged.
+//! `XREADGROUP`: delivers new entries to a group's consumer, or rereads its pending ones.
 //!
-//! Where there is nothing new, a request with `BLOCK` waits as `blocking.rs` says. Those of one group
-//! wait in one line: each entry goes to one of them.
+//! With `BLOCK`, a request that finds no new entries waits; see `blocking.rs`. The waiters of a group share one queue,
+//! and each entry goes to one of them.
 
 use crate::command::blocking::{BlockingSpec, GroupReader};
 use crate::command::context::Context;
@@ -12,17 +12,16 @@ use crate::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRe
 use super::request::{Reader, Request, reply};
 use super::{CONSUMER_CREATED, ids, rules};
 
-/// Requests of a group that are run at once where there is much for it: the next ones follow when these are
-/// through.
+/// The most waiters of a group that are retried at once. The rest follow when these finish.
 const SERVED_MAX: usize = 16;
 
-/// What a consumer is given of a stream.
+/// The entries that a consumer gets from one stream.
 enum Delivered {
-    /// What nobody had before: the ids of the first and the last entry.
+    /// Entries not delivered before: the first and the last id.
     New(StreamId, StreamId),
-    /// What is pending with it already.
+    /// Entries already pending for this consumer.
     History(Vec<StreamId>),
-    /// What was pending with anybody for long, as it was, and what is new behind that.
+    /// Idle entries claimed from any consumer, in their state before the claim, followed by new entries.
     Claimed(Vec<Pending>, Option<(StreamId, StreamId)>),
 }
 
@@ -37,13 +36,13 @@ pub(super) const WAITS: BlockingSpec = BlockingSpec {
             }),
             None => usize::MAX,
         },
-        // They hear that their stream is gone.
+        // Wake all waiters, which then get the error for a deleted stream.
         _ => usize::MAX,
     },
     queue: |args| {
         let request = Request::parse(args, true, 0).ok();
         let reader = request.and_then(|request| request.reader);
-        // `XREAD` has no name for its line, and a group may have an empty one.
+        // The prefix separates a group with an empty name from `XREAD`'s unnamed queue.
         [&b">"[..], reader.map_or(&[], |reader| reader.group)].concat()
     },
     writes_when_empty: true,
@@ -56,7 +55,7 @@ pub(super) const WAITS: BlockingSpec = BlockingSpec {
     }),
 };
 
-/// The group that a line waits for, or the error of a request that finds this value.
+/// The group that a wait queue belongs to, or the error that its requests get for this value.
 fn group_of<'v>(value: Option<ValueRef<'v>>, key: &[u8], queue: &[u8]) -> Result<&'v Group, Error> {
     let name = queue.get(1..).unwrap_or_default();
     match value {
@@ -83,7 +82,7 @@ fn meaningless_id_error(id: &[u8]) -> Error {
     ))
 }
 
-/// When the first entry is pending for as long as `CLAIM` says.
+/// The earliest time at which a pending entry reaches the idle time of `CLAIM`.
 fn claim_due_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
     let request = Request::parse(args, true, context.now_ms).ok()?;
     let (reader, idle_ms) = (request.reader?, request.claim_idle_ms?);
@@ -98,7 +97,7 @@ fn claim_due_ms(context: &Context<'_>, args: Args<'_>) -> Option<u64> {
 pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let request = Request::parse(args, true, context.now_ms)?;
     let reader = request.reader.ok_or(Error::SYNTAX)?;
-    // What is refused is refused before anything changes. No id: what is new to the group.
+    // Validate all streams before changing any. `None` stands for `>`: new entries.
     let mut after = Vec::with_capacity(request.keys);
     for (key, id_at) in request.streams(args) {
         let stream = context.read::<Stream>(key)?;
@@ -136,7 +135,8 @@ pub(super) fn xreadgroup<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Ou
     Ok(reply(found, context.resp3))
 }
 
-/// Gives a consumer what stands behind an id and is pending with it, or what is new. `None`: nothing is.
+/// Delivers the consumer's pending entries after the id `after`, or new entries without one. Returns `None` if there
+/// are no new entries.
 fn deliver(
     context: &mut Context<'_>,
     key: &[u8],
@@ -189,7 +189,7 @@ fn deliver(
         }
         (Some(after), _) => {
             let ids = pending_after(&stream, reader, after, count);
-            // What was deleted since is not delivered again.
+            // Deleted entries do not count as redelivered.
             let existing = ids.iter().copied().filter(|id| stream.contains(*id));
             let existing: Vec<StreamId> = existing.collect();
             stream.change_group(name, |group| {
@@ -223,7 +223,7 @@ fn pending_after(
     pending().unwrap_or_default()
 }
 
-/// Entries with how long they were pending, and how often they had been delivered: 0 for those that are new.
+/// The `CLAIM` reply: each entry with its idle time and earlier delivery count, both 0 for new entries.
 fn claimed(
     stream: &Stream,
     pending: Vec<Pending>,
@@ -246,7 +246,7 @@ fn claimed(
     replies.collect()
 }
 
-/// An entry as replies have it that was pending: of one that was deleted only the id is left.
+/// The reply for a pending entry. A deleted entry has only its id.
 fn entry(stream: &Stream, id: StreamId) -> Reply<'_> {
     let deleted = || Reply::Array(vec![ids::reply(id), Reply::NullArray]);
     let found = stream.range(id, id).next();

@@ -4,18 +4,18 @@ use crate::command::blocking::check_timeout_ms;
 use crate::command::families::argument::integer;
 use crate::resp::{Args, Error, Reply, parse_int};
 
-/// `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`, where `XREADGROUP` has `GROUP group consumer`,
-/// `[CLAIM min-idle-time]` and `[NOACK]` besides.
+/// `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`. `XREADGROUP` adds `GROUP group consumer`, `[CLAIM
+/// min-idle-time]` and `[NOACK]`.
 pub(super) struct Request<'a> {
-    /// Entries of each stream at most.
+    /// The most entries to return per stream.
     pub count: usize,
-    /// How long it may wait; 0: for ever.
+    /// The `BLOCK` timeout; 0 means none.
     pub timeout_ms: Option<u64>,
-    /// Who reads for which group.
+    /// The group and consumer of an `XREADGROUP`.
     pub reader: Option<Reader<'a>>,
-    /// What is pending for so long is read as well, whoever has it.
+    /// `CLAIM`: also read entries that have been pending this long with any consumer.
     pub claim_idle_ms: Option<u64>,
-    /// Where the keys begin, and how many there are; as many ids stand behind them.
+    /// The argument index of the first key. The `keys` keys are followed by as many ids.
     keys_at: usize,
     pub keys: usize,
 }
@@ -24,11 +24,11 @@ pub(super) struct Request<'a> {
 pub(super) struct Reader<'a> {
     pub group: &'a [u8],
     pub consumer: &'a [u8],
-    /// Whether what is read stays pending until it is acknowledged.
+    /// Whether delivered entries stay pending until acknowledged; false with `NOACK`.
     pub needs_ack: bool,
 }
 
-/// What the two commands say of themselves where the streams and ids do not go together.
+/// The errors of `XREAD` and `XREADGROUP` for unequal numbers of keys and ids.
 pub(super) const UNBALANCED: [&str; 2] = [
     "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
     "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' must be specified.",
@@ -99,7 +99,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// Each key, and where its id stands.
+    /// Each key, with the argument index of its id.
     pub fn streams(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], usize)> + use<'a> {
         let (at, keys) = (self.keys_at, self.keys);
         (at..at + keys).map(move |at| (args.get(at), at + keys))
@@ -119,7 +119,7 @@ fn only_for_groups(option: &str) -> Error {
     ))
 }
 
-/// The reply of what was found in each stream.
+/// Builds the reply from each stream's entries.
 pub(super) fn reply<'k>(found: Vec<(Vec<u8>, Reply<'k>)>, resp3: bool) -> Reply<'k> {
     let found = found.into_iter();
     let found = found.map(|(key, entries)| [Reply::bulk_owned(key), entries]);

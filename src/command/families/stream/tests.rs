@@ -1,4 +1,5 @@
-//! What golden scripts cannot show: cluster version 1, stored state, and commands of a source.
+//! Stream tests that golden scripts cannot express: cluster version 1, stored state, and commands from a replication
+//! source.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use crate::command::golden::grammar::with_args;
 use crate::keyspace::Keyspace;
 use crate::value::{ImageReader, Value};
 
-/// Runs commands, separated by `; `, and answers the last reply with blanks for its line ends.
+/// Runs commands separated by `; `. Returns the last reply, with spaces for line ends.
 fn run(scene: &mut Scene, lines: &str) -> String {
     let replies = lines.split("; ").map(|line| scene.run_line(line));
     let last = replies.collect::<Vec<_>>().pop().unwrap();
@@ -37,7 +38,7 @@ fn restore(scene: &mut Scene, payload: &[u8]) {
 const READ_TWO: &str = "XADD s 1 a 1; XADD s 2 a 1; XADD s 3 a 1; XADD s 4 a 1; XADD s 5 a 1; \
     XGROUP CREATE s g 0; XREADGROUP GROUP g c COUNT 2 STREAMS s >";
 
-/// Uses all that cluster version 2 adds to a stream.
+/// Commands that create every kind of stream state added in cluster version 2.
 const NEW_STATE: &str = "XNACK s g FATAL IDS 1 2; XNACK s g FAIL IDS 1 1; XCFGSET s IDMP-MAXSIZE 7; \
     XADD s IDMP p one * a 1; XADD s IDMP p two * a 1; XADD s IDMPAUTO q * a 1; XADD s IDMP p one * a 1";
 
@@ -197,7 +198,7 @@ fn a_duplicate_xadd_emits_no_event_and_is_not_propagated() {
 #[test]
 fn xadd_from_a_source_keeps_its_deduplication_decision() {
     let mut scene = Scene::new();
-    // At time 0 a scene runs commands as those of a source.
+    // At time 0, commands run as if they came from a replication source.
     scene.now_ms = 0;
     run(
         &mut scene,

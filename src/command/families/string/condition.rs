@@ -9,7 +9,7 @@ use crate::resp::{Args, Error, Reply};
 /// Hexadecimal digits of a digest.
 const DIGEST_LENGTH: usize = 16;
 
-/// What the current value is compared with, and which outcome lets the command proceed.
+/// A condition on the current value or its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     Equal,
@@ -37,7 +37,7 @@ impl Comparison {
     /// Whether the condition holds for `value`. An absent key equals nothing.
     ///
     /// # Errors
-    /// `operand` is to be compared with a digest and has another length.
+    /// A digest `operand` has the wrong length.
     pub fn holds(self, value: Option<&[u8]>, operand: &[u8]) -> Result<bool, Error> {
         let is_equal = match (value, self) {
             (None, _) => false,

@@ -63,7 +63,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Lower and upper bound, where `widest` stands for those that are not given.
+    /// Parses the lower and upper bound, with `widest` as the defaults.
     fn bounds<N>(
         &self,
         widest: (N, N),
@@ -78,7 +78,7 @@ impl<'a> Options<'a> {
         Ok((lower, upper))
     }
 
-    /// The expiry that they name, in Unix ms.
+    /// The requested expiry, in Unix ms.
     fn expires_at_ms(&self, now_ms: u64) -> Result<Option<u64>, Error> {
         match self.expiry {
             Some((unit, time)) => expiry_at(time, unit, now_ms, "increx").map(Some),
@@ -99,7 +99,7 @@ fn float(text: &[u8], what: &str) -> Result<Extended, Error> {
     Extended::parse(text).ok_or_else(|| Error::new(format!("ERR {what} is not a valid float")))
 }
 
-/// What the request adds, if it is an integer increment without bounds. Only those commute.
+/// The request's increment, if it is an integer without bounds. Only such increments commute.
 pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i64>, Error> {
     let options = Options::parse(args)?;
     let is_bounded = options.lower.is_some() || options.upper.is_some() || options.saturate;
@@ -113,7 +113,7 @@ pub(in crate::command) fn unbounded_increment(args: Args<'_>) -> Result<Option<i
 
 /// `INCREX key [BYINT n | BYFLOAT x] [LBOUND l] [UBOUND u] [SATURATE] [EX s | .. | PERSIST] [ENX]`
 ///
-/// Answers the value and the increment that was applied. A rejected increment is 0 and changes
+/// Returns the value and the increment that was applied. A rejected increment is 0 and changes
 /// nothing, not even the expiry.
 pub(super) fn increx<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let options = Options::parse(args)?;

@@ -7,7 +7,7 @@ use crate::command::spec::Outcome;
 use crate::limits::BULK_BYTES_MAX;
 use crate::resp::{Args, Error, Reply, parse_int};
 
-/// A run that both strings have: its first and last place in each.
+/// A common run: its first and last offset in each string.
 type Match = ([usize; 2], [usize; 2]);
 
 struct Options {

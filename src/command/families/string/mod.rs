@@ -1,9 +1,9 @@
-//! String commands, but for those on bits (`bitmap/`).
+//! String commands, except the bit operations (`bitmap/`).
 //!
 //! Invariants
-//! - A text that a command changes in place keeps its expiry; one that it sets anew loses it,
-//!   unless the command says otherwise.
-//! - A text never grows beyond [`BULK_BYTES_MAX`].
+//! - A string that is modified in place keeps its expiry. One that is replaced loses it, unless an option says
+//!   otherwise.
+//! - A string never grows beyond [`BULK_BYTES_MAX`].
 
 mod condition;
 mod increx;
@@ -55,7 +55,7 @@ fn strlen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(Reply::count(text.map_or(0, StringRef::len)))
 }
 
-/// Whether a text of this many bytes may be.
+/// Rejects a string length above the limit.
 pub(in crate::command) fn check_length(bytes: usize) -> Result<(), Error> {
     if bytes > BULK_BYTES_MAX {
         return Err(Error::fixed(

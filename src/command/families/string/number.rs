@@ -1,4 +1,4 @@
-//! Strings as numbers.
+//! `INCR`, `DECR` and their variants.
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
@@ -53,7 +53,7 @@ pub(super) fn incrbyfloat<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> O
         .filter(|sum| sum.is_finite())
         .ok_or(Error::fixed("ERR increment would produce NaN or Infinity"))?
         .print();
-    // Kept as bytes even where it is whole, as Redis does.
+    // As in Redis, the result is stored as bytes even if it is an integer.
     let text = Text::key(after.as_bytes());
     if let Some(mut old) = context.change_string(key)? {
         old.assign(text);

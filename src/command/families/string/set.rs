@@ -24,7 +24,7 @@ enum SetCommand {
 struct Options<'a> {
     only_absent: bool,
     only_present: bool,
-    /// With its operand.
+    /// `IFEQ` or a similar condition, with its operand.
     comparison: Option<(Comparison, &'a [u8])>,
     get: bool,
     keep_ttl: bool,
@@ -97,7 +97,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// The expiry that they name, in Unix ms; 0 for none.
+    /// The requested expiry, in Unix ms; 0 for none.
     fn expires_at_ms(&self, now_ms: u64, command: &str) -> Result<u64, Error> {
         self.expiry
             .map_or(Ok(0), |(unit, time)| expiry_at(time, unit, now_ms, command))
@@ -146,7 +146,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     let entry = context.peek_entry(key);
     let mut is_allowed = options.allows(entry.is_some());
     if is_allowed && let Some((comparison, operand)) = options.comparison {
-        // As in Redis, an absent key counts as no miss here.
+        // As in Redis, a missing key does not count as a keyspace miss here.
         let text = match entry {
             Some(_) => context.read_string(key)?,
             None => None,
@@ -166,7 +166,7 @@ pub(super) fn set<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'
     })
 }
 
-/// Sets `key` to a string that is gone at `expires_at_ms` (0 = never), which may have passed.
+/// Sets `key` to a string that expires at `expires_at_ms` (0 = never). Deletes the key if that time has passed.
 fn store(context: &mut Context<'_>, key: &[u8], bytes: &[u8], expires_at_ms: u64) {
     if expires_at_ms != 0 && expires_at_ms <= context.now_ms {
         context.remove(key);

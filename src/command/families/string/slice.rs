@@ -1,4 +1,4 @@
-//! Parts of strings.
+//! `APPEND`, `GETRANGE` and `SETRANGE`.
 
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ pub(super) fn getrange<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outc
     })
 }
 
-/// The places from `first` to `last`, both counted from the end when negative, in `length` bytes.
+/// Resolves the inclusive range `first..=last` in `length` bytes. Negative offsets count from the end.
 fn byte_range(first: i64, last: i64, length: usize) -> Range<usize> {
     if first < 0 && last < 0 && first > last {
         return 0..0;

@@ -13,7 +13,7 @@ const fn keys(last: i32, step: i32) -> Keys {
     }
 }
 
-/// A string command on the key at 1; the fields that differ are given.
+/// A base spec for a command whose key is argument 1.
 const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
     Spec::on_key(Group::String, id, name, arity, flags)
 }
@@ -64,7 +64,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         summary: "Appends a string to the value of a key. Creates the key if it doesn't exist.",
         ..spec(6, "append", 3, QUICK)
     },
-    // What a build of the next release would add: tests of upgrades see it appear.
+    // Simulates a command of the next release, for upgrade tests.
     #[cfg(debug_assertions)]
     Spec {
         handler: Some(slice::append),

@@ -13,7 +13,7 @@ const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (N
 pub(in crate::command) struct Options {
     /// Only new members.
     pub nx: bool,
-    /// Only members that are there.
+    /// Only existing members.
     pub xx: bool,
     /// Only to a higher score.
     gt: bool,
@@ -25,10 +25,10 @@ pub(in crate::command) struct Options {
     incr: bool,
 }
 
-/// What one pair of score and member comes to.
+/// The effect of one score-member pair.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Effect {
-    /// The options forbid it.
+    /// The options prevent the change.
     None,
     /// The member has that score already.
     Same(f64),
@@ -37,7 +37,7 @@ enum Effect {
 }
 
 impl Options {
-    /// Reads the options; answers the position of the first score too.
+    /// Parses the options. Also returns the index of the first score.
     fn parse(args: Args<'_>) -> (Options, usize) {
         let mut options = Options::default();
         let mut at = 2;
@@ -87,7 +87,7 @@ impl Options {
         Ok(())
     }
 
-    /// What a pair comes to when the member's score is `current`.
+    /// The effect of a pair on a member whose score is `current`.
     #[inline]
     fn effect(self, current: Option<f64>, score: f64) -> Result<Effect, Error> {
         let Some(current) = current else {
@@ -179,7 +179,7 @@ fn add_one<'k>(
     })
 }
 
-/// Gives members their scores, none of which is NaN.
+/// Adds or updates members. No score may be NaN.
 pub(in crate::command) fn add_many<'k>(
     context: &'k mut Context<'_>,
     key: &[u8],
@@ -196,7 +196,7 @@ pub(in crate::command) fn add_many<'k>(
         context.set(key, set.into_value(), 0);
         return changed;
     };
-    // What no pair changes by itself, all of them together do not change either.
+    // If no single pair changes the set, neither does their sequence.
     let mut changes = false;
     for (score, member) in pairs {
         let effect = options.effect(set.score(member), *score)?;

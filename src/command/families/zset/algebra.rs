@@ -1,4 +1,4 @@
-//! Several sorted sets at once. A plain set counts as one whose scores are all 1.
+//! `ZUNION`, `ZINTER`, `ZDIFF` and their variants. The members of a plain set have the score 1.
 
 use std::borrow::Cow;
 
@@ -20,7 +20,7 @@ enum Operation {
     Difference,
 }
 
-/// What becomes of a member's scores.
+/// How a member's scores are combined.
 #[derive(Debug, Clone, Copy)]
 enum Aggregate {
     Sum,
@@ -41,7 +41,7 @@ impl Aggregate {
         }
     }
 
-    /// What one operand contributes. It may be NaN.
+    /// One operand's contribution to the score. May be NaN.
     fn weighted(self, weight: f64, score: f64) -> f64 {
         match self {
             Aggregate::Count => weight,
@@ -59,7 +59,7 @@ impl Aggregate {
     }
 }
 
-/// A product or sum as a score: neither NaN nor minus zero.
+/// Maps NaN and -0.0 to 0.0.
 fn normalize(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
@@ -113,7 +113,7 @@ impl<'c> Source<'c> {
     }
 }
 
-/// The arguments from the count of keys on.
+/// The parsed arguments, from `numkeys` on.
 struct Request<'c> {
     sources: Vec<(Source<'c>, f64)>,
     aggregate: Aggregate,
@@ -121,7 +121,7 @@ struct Request<'c> {
     limit: usize,
 }
 
-/// What a command's form allows.
+/// The kind of result, which determines the allowed options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OutputKind {
     Members,
@@ -183,7 +183,7 @@ impl<'c> Request<'c> {
             at += 1;
         }
         if operation != Operation::Difference {
-            // Small ones first, as Redis does: the order shows in sums of floats.
+            // Smallest first, as in Redis: the order affects floating-point sums.
             request.sources.sort_by_key(|(source, _)| source.len());
         }
         Ok(request)
@@ -217,7 +217,7 @@ impl<'c> Request<'c> {
         first.iter().filter_map(move |(member, score)| {
             let mut joined = normalize(self.aggregate.weighted(weight, score));
             for (source, weight) in &self.sources[1..] {
-                // Not made a number first: an undefined product makes the sum 0, as in Redis.
+                // Not normalized first: as in Redis, a NaN product makes the whole sum 0.
                 let score = self.aggregate.weighted(*weight, source.score(&member)?);
                 joined = self.aggregate.join(joined, score);
             }
@@ -290,7 +290,7 @@ fn store<'k>(
     let request = Request::parse(context, args.skip(2), operation, OutputKind::Store, name)?;
     let limits = context.catalog.encodings();
     let mut result = SortedSet::default();
-    // In order, because the order of insertion is kept and a union comes out in any.
+    // Insert in sorted order: insertion order is observable, and a union's hash order is not deterministic.
     for (member, score) in request.in_order(operation) {
         result.insert(&member, score, limits);
     }

@@ -1,5 +1,5 @@
-//! Commands that wait for a member where there is none. What waits is said in `blocking.rs`:
-//! the handlers do what can be done now.
+//! Blocking sorted set commands. Each handler makes one non-blocking attempt; `command/blocking.rs` describes the
+//! waiting.
 
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
@@ -32,7 +32,7 @@ pub(super) const TIMEOUT_FIRST: BlockingSpec = BlockingSpec {
 pub(super) const BZPOPMIN: Handler = |context, args| pop(context, args, End::Min);
 pub(super) const BZPOPMAX: Handler = |context, args| pop(context, args, End::Max);
 
-/// One member of the first sorted set that is there.
+/// Pops one member from the first existing sorted set.
 fn pop<'k>(context: &'k mut Context<'_>, args: Args<'_>, end: End) -> Outcome<'k> {
     let last = args.len() - 1;
     parse_timeout_s(args.get(last), context.now_ms)?;

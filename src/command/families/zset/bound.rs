@@ -7,7 +7,7 @@ use crate::legacy::zset::{Leaves, MEMBERS_MAX};
 use crate::resp::{Error, parse_double};
 use crate::value::SortedSet;
 
-/// What the two bounds of a range are.
+/// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
@@ -58,8 +58,8 @@ impl<'a> Bounds<'a> {
         Ok(Bounds::Lex(min, max))
     }
 
-    /// The ranks within the bounds, counted from the lowest member. `reverse` matters to bounds
-    /// that are ranks: those count from the highest then. O(log n).
+    /// The ranks within the bounds, counted from the lowest member. With `reverse`, rank bounds are interpreted from
+    /// the highest. O(log n).
     pub(super) fn ranks(self, set: &SortedSet, reverse: bool, is_legacy: bool) -> Range<usize> {
         let (start, end) = match self {
             Bounds::Rank(first, last) => {
@@ -96,7 +96,7 @@ impl ScoreBound {
             [b'(', number @ ..] => (number, true),
             number => (number, false),
         };
-        // Nothing counts as zero: Redis reads bounds with `strtod`.
+        // An empty number is 0, because Redis parses bounds with `strtod`.
         let score = if number.is_empty() {
             0.0
         } else {
@@ -105,12 +105,12 @@ impl ScoreBound {
         Some(ScoreBound { score, exclusive })
     }
 
-    /// As a lower bound: whether it shuts `score` out.
+    /// As a lower bound: whether it excludes `score`.
     fn is_above(self, score: f64) -> bool {
         score < self.score || (self.exclusive && score == self.score)
     }
 
-    /// As an upper bound: whether it shuts `score` out.
+    /// As an upper bound: whether it excludes `score`.
     fn is_below(self, score: f64) -> bool {
         score > self.score || (self.exclusive && score == self.score)
     }
@@ -127,7 +127,7 @@ impl<'a> LexBound<'a> {
         }
     }
 
-    /// As a lower bound: whether it shuts `member` out.
+    /// As a lower bound: whether it excludes `member`.
     fn is_above(self, member: &[u8]) -> bool {
         match self {
             LexBound::Lowest => false,
@@ -137,7 +137,7 @@ impl<'a> LexBound<'a> {
         }
     }
 
-    /// As an upper bound: whether it shuts `member` out.
+    /// As an upper bound: whether it excludes `member`.
     fn is_below(self, member: &[u8]) -> bool {
         match self {
             LexBound::Lowest => true,

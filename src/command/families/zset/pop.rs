@@ -65,12 +65,12 @@ pub(super) fn zmpop<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome
     Ok(Reply::NullArray)
 }
 
-/// A member that left its set, as a reply.
+/// The reply for a popped member.
 pub(super) fn owned(member: &Text) -> Reply<'static> {
     Reply::Bulk(member.as_bytes().into_owned().into())
 }
 
-/// Takes up to `limit` members out; `None` when there is no set.
+/// Pops up to `limit` members. Returns `None` if the key is missing.
 pub(super) fn pop_many(
     context: &mut Context<'_>,
     key: &[u8],

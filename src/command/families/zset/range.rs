@@ -1,4 +1,4 @@
-//! Ranges read, counted, stored and removed.
+//! Commands that read, count, store or remove a range of a sorted set.
 
 use std::ops::Range;
 
@@ -21,7 +21,7 @@ struct Query<'a> {
     with_scores: bool,
 }
 
-/// What a command's name says already, so that its options may not.
+/// Options that the command's name implies, and that its arguments may not give.
 #[derive(Clone, Copy, Default)]
 struct ImpliedOptions {
     by: Option<By>,
@@ -54,7 +54,7 @@ impl<'a> Query<'a> {
             at += 1;
         }
         let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        // As Redis has it, ranks go with a count of -1, and then the offset means nothing.
+        // As in Redis, a rank range accepts `LIMIT` only with a count of -1, and ignores the offset.
         if by == By::Rank && limit.take_if(|(_, count)| *count == -1).is_none() && limit.is_some() {
             return Err(Error::fixed(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -82,7 +82,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// The ranks asked for, from the lowest member on.
+    /// The selected ranks, counted from the lowest member.
     fn ranks(&self, set: &SortedSet, is_legacy: bool) -> Range<usize> {
         let mut ranks = self.bounds.ranks(set, self.reverse, is_legacy);
         let Some((offset, count)) = self.limit else {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{Bytes, Content, Deadline, Entry, Expected, Model, Outcome, WrongType, number};
 use crate::kit::{Value, bulk, ok};
 
-/// Makes the accessor of one type: the collection at a key, an empty one where there is none.
+/// Defines the accessor for one type, which creates an empty collection if the key is missing.
 macro_rules! accessor {
     ($name:ident, $variant:ident, $type:ty) => {
         fn $name(&mut self, key: &[u8]) -> Result<&mut $type, WrongType> {
@@ -34,7 +34,7 @@ impl Model {
             b'S' => self.set_command(name, args),
             _ => self.list_command(name, args),
         };
-        // What an accessor made, or a removal left empty, is no key.
+        // Remove the collections that an accessor created or a removal emptied.
         args.iter().for_each(|arg| self.drop_empty(arg));
         outcome
     }

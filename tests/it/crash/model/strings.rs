@@ -54,7 +54,7 @@ impl Model {
                 };
                 Expected::Value(Value::Array(keys.iter().map(one).collect()))
             }
-            // Other connections count on it too.
+            // Other connections increment this key too.
             ("INCRBY", [b"shared:ticks", _]) => Expected::Anything,
             ("INCRBY", [key, by]) => {
                 let old = self.text(key)?.map_or(0, |text| number(&text));
@@ -101,7 +101,7 @@ impl Model {
         }
     }
 
-    /// Changes a string in place: its deadline stays. Answers its length.
+    /// Replaces a string and keeps its expiry. Returns the new length.
     fn put_text(&mut self, key: &[u8], text: Bytes) -> usize {
         let length = text.len();
         match self.keys.get_mut(key) {
