@@ -26,15 +26,15 @@ fn mimalloc() {
         .warnings(false)
         .cargo_metadata(false)
         .compile("quorate_mimalloc");
-    let out = env::var("OUT_DIR").expect("cargo says where to build");
+    let out = env::var("OUT_DIR").expect("cargo sets OUT_DIR");
     println!("cargo:rustc-link-search=native={out}");
 }
 
 /// Builds Lua 5.1 with `src/lua/guard.h` force-included. That header explains why.
 fn lua() {
     println!("cargo:rerun-if-changed=src/lua/guard.h");
-    let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
-    let target = env::var("TARGET").expect("cargo says what for");
+    let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
+    let target = env::var("TARGET").expect("cargo sets TARGET");
 
     // `lua-src` accepts no flags, but its compiler reads them from the environment. If that ever changed, linking would
     // fail, because the header defines symbols that the engine needs.

@@ -14,7 +14,7 @@ const PURGE_EVERY: u64 = 4096;
 
 /// Times `count` sequential appends, excluding purges.
 fn appends(directory: &Path, count: u64, payload: &Bytes, sync: bool) -> Duration {
-    let doorbell = Doorbell::new().expect("an eventfd is to be had");
+    let doorbell = Doorbell::new().expect("an eventfd");
     let runtime = Runtime::new(rt::Backend::Uring, doorbell);
     runtime
         .expect("the kernel gives an io_uring")

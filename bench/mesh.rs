@@ -48,7 +48,7 @@ fn echo(mut mesh: Mesh<u64>, doorbell: Doorbell, sleeps: bool) {
 /// Times `count` sequential round trips.
 fn round_trips(count: u64, sleeps: bool) -> Duration {
     let doorbells: Vec<Doorbell> = (0..2)
-        .map(|_| Doorbell::new().expect("an eventfd is to be had"))
+        .map(|_| Doorbell::new().expect("an eventfd"))
         .collect();
     let mut ends = mesh::<u64>(&doorbells);
     let (remote, mut local) = (ends.pop().expect("two ends"), ends.pop().expect("two ends"));

@@ -218,7 +218,7 @@ mod tests {
                 }
                 Decoded::Part => {}
             }
-            assert!(decoder.decode(frame).is_err(), "each comes once");
+            assert!(decoder.decode(frame).is_err(), "a duplicate is rejected");
         }
         assert!(received == chunks);
     }

@@ -179,7 +179,7 @@ fn imports_and_local_checkpoints_exclude_each_other() {
     receive_all(&mut import, &frames).unwrap();
     assert!(
         store.start(meta.origin.clone()).is_err(),
-        "until it is in place or let go"
+        "busy until published or dropped"
     );
     drop(import);
     block_on(store.idle());
@@ -223,7 +223,7 @@ fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
                     ));
                     assert!(
                         done.load(Ordering::SeqCst),
-                        "told before the last was through"
+                        "completed before the last shard finished"
                     );
                 });
             }
@@ -253,13 +253,13 @@ fn snapshot_reader_completes_only_when_all_shards_have_loaded() {
 fn a_snapshot_reader_failure_reaches_every_shard() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    assert!(store.snapshot_reader(1).is_err(), "there is none");
+    assert!(store.snapshot_reader(1).is_err(), "no checkpoint yet");
     write(&store, 5, &model(1, 3000), 2);
     let reader = store.snapshot_reader(2).unwrap();
     let mut keyspace = Keyspace::new(1);
     reader.fail("shard 1 cannot".into());
     let SnapshotPart::Failed(reason) = load_shard(&reader, 0, &mut keyspace) else {
-        panic!("told to go on");
+        panic!("expected a failure");
     };
     assert_eq!(reason, "shard 1 cannot");
     assert!(block_on(reader.completed()).is_err());

@@ -262,7 +262,7 @@ mod tests {
         };
         assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
         assert!(queue.bytes() <= CHECKPOINT_QUEUE_BYTES);
-        assert_eq!(chunk.len(), 100_000, "given back whole");
+        assert_eq!(chunk.len(), 100_000, "returned intact");
         // Freed capacity wakes a waiting producer.
         let waiting = {
             let queue = queue.clone();

@@ -371,7 +371,7 @@ pub(super) fn check_crash_points(
         let store = Store::open(crash).unwrap();
         let (loaded, all) = load(&store, 2).unwrap().unwrap();
         let index = loaded.origin.index;
-        assert!(index >= newest, "never back");
+        assert!(index >= newest, "the index never decreases");
         newest = index;
         let image = if index == before { first } else { second };
         assert!(all == *image);

@@ -91,7 +91,7 @@ impl Config {
     fn secret(&self, name: Name) -> &str {
         match self.value(name) {
             Value::Text(secret) => secret,
-            _ => unreachable!("{name} is no text"),
+            _ => unreachable!("{name} is not text"),
         }
     }
 

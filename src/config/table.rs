@@ -401,7 +401,7 @@ mod tests {
         for (index, value) in DirectiveIndex::all().zip(&values) {
             let directive = index.directive();
             let found = DirectiveIndex::find(&directive.name.to_uppercase());
-            assert_eq!(found, Some(index), "{} stands twice", directive.name);
+            assert_eq!(found, Some(index), "{} is defined twice", directive.name);
             let lines = value.lines(directive.kind);
             let mut reparsed = value.clone();
             for line in lines {

@@ -192,7 +192,7 @@ fn reply_of(reply: &resp::Reply<'_>) -> Result<Reply, Error> {
     match parse(&bytes) {
         Some(Reply::Error(text)) => Err(Error::Command(text)),
         Some(reply) => Ok(reply),
-        None => unreachable!("what is encoded reads back"),
+        None => unreachable!("an encoded reply always parses"),
     }
 }
 

@@ -144,7 +144,7 @@ fn step(
     let transaction = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
     let replies = one.run(&transaction);
     difference(known, &transaction, &replies)
-        .map(|text| format!("behind {between:?}, in {transaction:?}\n{text}"))
+        .map(|text| format!("after {between:?}, in {transaction:?}\n{text}"))
 }
 
 #[test]

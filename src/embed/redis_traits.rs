@@ -152,7 +152,7 @@ impl From<Reply> for Value {
             }
             // The `redis` crate has no public constructor for error values.
             Reply::Error(text) => redis::parse_redis_value(format!("-{text}\r\n").as_bytes())
-                .expect("a line is an error"),
+                .expect("an error line always parses"),
         }
     }
 }

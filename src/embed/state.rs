@@ -148,7 +148,7 @@ fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
     match bytes {
         Ok(bytes) => out.extend_from_slice(&bytes),
         // Continuing would lose the state.
-        Err(reason) => unreachable!("a state of the application that cannot be written: {reason}"),
+        Err(reason) => unreachable!("cannot serialize a custom state: {reason}"),
     }
 }
 

@@ -190,7 +190,7 @@ impl TestCluster {
                 return;
             }
         }
-        panic!("no end of differences");
+        panic!("the replicas do not converge");
     }
 
     /// Removes the keys below a floor on all nodes.

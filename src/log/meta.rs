@@ -350,7 +350,7 @@ mod tests {
                 // Restore the journal, which fjall truncates if it looks torn.
                 std::fs::write(&journal, &intact).expect("as it was");
             }
-            assert!(counted > 0, "fjall tells every one by itself");
+            assert!(counted > 0, "the write counter never detected a loss");
             let meta = Meta::open(&directory).expect("open");
             assert_eq!(meta.get("vote").as_deref(), Some(&b"newer"[..]));
         });

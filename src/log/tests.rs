@@ -335,11 +335,11 @@ fn done_is_called_in_append_order_and_inline_if_the_queue_is_empty() {
         assert!(order.borrow().is_empty(), "the first waits for the marker");
         log.sync().await.expect("sync");
         push(2, false);
-        assert_eq!(*order.borrow(), [1, 2], "plain appends need no turn");
+        assert_eq!(*order.borrow(), [1, 2], "unsynced appends complete inline");
         for index in 3..20 {
             push(index, index % 5 == 3);
         }
-        assert_eq!(*order.borrow(), [1, 2], "behind a sync everything waits");
+        assert_eq!(*order.borrow(), [1, 2], "appends wait for a pending sync");
         append_all(&*log, vec![record(1, 20, b"x", true)]).await;
         assert_eq!(*order.borrow(), (1..20).collect::<Vec<_>>());
         assert_eq!(log.synced(), 20);
@@ -440,7 +440,7 @@ fn appends_wait_on_a_full_disk_and_then_resume() {
             let mut completions = Vec::new();
             while log.disk_full_reason().is_none() {
                 let index = completions.len() as u64 + 1;
-                assert!(index < 1000, "it never lacks room");
+                assert!(index < 1000, "the disk never filled");
                 completions.push(append(&*log, vec![record(1, index, &[7; 3000], sync)]));
                 crate::rt::sleep(Duration::from_millis(1)).await;
             }
@@ -482,7 +482,7 @@ fn shutdown_on_a_full_disk_reports_no_loss() {
         let mut completions = Vec::new();
         while log.disk_full_reason().is_none() {
             let index = completions.len() as u64 + 1;
-            assert!(index < 1000, "it never lacks room");
+            assert!(index < 1000, "the disk never filled");
             completions.push(append(&*log, vec![record(1, index, &[7; 3000], false)]));
             crate::rt::sleep(Duration::from_millis(1)).await;
         }

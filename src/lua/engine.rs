@@ -94,7 +94,7 @@ pub fn with<R>(work: impl FnOnce(&mut Engine) -> Result<R, Error>) -> Result<R, 
     let mut engine = lock()?;
     IS_RUNNING.set(true);
     let running = Running;
-    let engine = engine.as_mut().expect("made when it was locked");
+    let engine = engine.as_mut().expect("`lock` creates the engine");
     let result = catch_unwind(AssertUnwindSafe(|| work(engine)));
     engine.arena.trim();
     drop(running);

@@ -20,7 +20,7 @@ pub struct Histogram {
 impl Default for Histogram {
     fn default() -> Self {
         Histogram {
-            counts: Counts::new(2).expect("two digits are possible"),
+            counts: Counts::new(2).expect("two significant digits are supported"),
             sum_ns: 0,
             max_ns: 0,
         }
@@ -38,7 +38,7 @@ impl Histogram {
     #[inline]
     pub fn record_many(&mut self, ns: u64, count: u64) {
         let counted = self.counts.record_n(ns.min(NS_MAX), count);
-        debug_assert!(counted.is_ok(), "it grows with what it counts");
+        debug_assert!(counted.is_ok(), "the histogram resizes automatically");
         self.sum_ns = self.sum_ns.saturating_add(ns.saturating_mul(count));
         self.max_ns = self.max_ns.max(ns);
     }
@@ -46,7 +46,7 @@ impl Histogram {
     /// Adds another histogram's counts. O(buckets).
     pub fn merge(&mut self, other: &Histogram) {
         let added = self.counts.add(&other.counts);
-        debug_assert!(added.is_ok(), "it grows with what it counts");
+        debug_assert!(added.is_ok(), "the histogram resizes automatically");
         self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
         self.max_ns = self.max_ns.max(other.max_ns);
     }

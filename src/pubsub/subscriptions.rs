@@ -347,7 +347,7 @@ mod tests {
         assert!(!subscriptions.clean_up(20));
         assert_eq!(receivers(&subscriptions, false, "a"), []);
         let slot = slot_of(b"a");
-        assert!(filter.may_match(0, slot, true), "the shard channel is left");
+        assert!(filter.may_match(0, slot, true), "the shard channel remains");
         assert!(subscriptions.unsubscribe(3, Kind::Shard, b"a"));
         assert!(!filter.may_match(0, slot, false));
         assert!(subscriptions.names.is_empty() && subscriptions.channels.is_empty());

@@ -267,13 +267,13 @@ mod tests {
 
     /// `a`, 1, 300 and `b`, -1 as elements of a ziplist.
     const ZIPLIST: [u8; 26] = [
-        26, 0, 0, 0, 22, 0, 0, 0, 5, 0, // its head
+        26, 0, 0, 0, 22, 0, 0, 0, 5, 0, // header
         0, 1, b'a', 3, 0xF2, 2, 0xC0, 44, 1, 4, 1, b'b', 3, 0xFE, 0xFF, 255,
     ];
 
     /// `a`, 1, `b`, -1 as elements of a listpack.
     const LISTPACK: [u8; 17] = [
-        17, 0, 0, 0, 4, 0, // its head
+        17, 0, 0, 0, 4, 0, // header
         0x81, b'a', 2, 1, 1, 0x81, b'b', 2, 0xDF, 0xFF, 2,
     ];
 

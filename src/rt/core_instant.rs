@@ -110,7 +110,7 @@ mod tests {
             sleep(ms(10)).await;
             assert!(
                 started.elapsed() >= ms(10),
-                "it goes as long as timers are served"
+                "the clock advances while timers fire on time"
             );
 
             let mut waiting = Box::pin(sleep(ms(100)));

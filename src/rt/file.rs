@@ -207,7 +207,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     match receive_from_thread(receiver).await {
         Some(Ok(value)) => value,
         Some(Err(panic)) => resume_unwind(panic),
-        None => unreachable!("the work sends whatever becomes of it"),
+        None => unreachable!("the job always sends its result"),
     }
 }
 

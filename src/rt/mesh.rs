@@ -71,7 +71,7 @@ impl<M> Mesh<M> {
     pub fn send(&mut self, to: usize, message: M) {
         let sender = self.senders[to]
             .as_mut()
-            .expect("a core sends itself nothing");
+            .expect("a core does not send to itself");
         sender.dirty = true;
         if !sender.overflow.is_empty() {
             sender.overflow.push_back(message);

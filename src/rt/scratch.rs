@@ -50,7 +50,7 @@ impl Scratch {
     #[cfg(test)]
     pub fn full() -> Scratch {
         let device = OpenOptions::new().read(true).write(true).open("/dev/full");
-        Scratch(Rc::new(device.expect("Linux has it")))
+        Scratch(Rc::new(device.expect("Linux has /dev/full")))
     }
 
     /// Writes all of `bytes` at `offset` and returns the buffer. Does not sync.

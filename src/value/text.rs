@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(
             text.bytes().unwrap().as_ptr(),
             address,
-            "nobody refers to it"
+            "an unshared buffer is reused"
         );
         let sent = text.shared().unwrap().clone();
         text.make_mut()[0] = b'!';

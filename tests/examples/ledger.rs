@@ -78,7 +78,7 @@ fn register() -> Result<(), quorate::Error> {
     })
     .at_least(2)
     .keys(1, usize::MAX)
-    .summary("How many transfers there were, and what accounts have, at one moment.")
+    .summary("Atomically returns the number of transfers and the balances of the accounts.")
     .register()
 }
 

@@ -55,7 +55,7 @@ pub fn check(split: u8, bytes: &[u8]) {
     let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
     for piece in bytes.chunks(step) {
         match handshake.receive(piece) {
-            Ok(is_done) => assert!(!is_done, "nobody was there"),
+            Ok(is_done) => assert!(!is_done, "arbitrary bytes completed a handshake"),
             Err(reason) => {
                 assert!(!reason.is_empty());
                 break;
@@ -76,7 +76,7 @@ fn inject_into_session(
     client
         .writer()
         .write_all(b"GET a\r\n")
-        .expect("room for it");
+        .expect("buffer space");
     let mut sent = Vec::new();
     client
         .write_tls(&mut sent)
@@ -100,7 +100,10 @@ fn inject_into_session(
 fn mutated_handshake(changes: &[u8], step: usize) {
     let name = ServerName::try_from("localhost").expect("a name");
     let mut client = ClientConnection::new(CONFIGS.1.clone(), name).expect("a client");
-    client.writer().write_all(b"PING\r\n").expect("room for it");
+    client
+        .writer()
+        .write_all(b"PING\r\n")
+        .expect("buffer space");
     let mut handshake = Handshake::new(CONFIGS.0.clone()).expect("a handshake");
     let (mut is_done, mut sent_before) = (false, 0);
     // Two round trips are enough for TLS 1.2.

@@ -47,7 +47,7 @@ pub fn check(version: u8, data: &[u8]) {
                 let again = read_value(&first, Dialect::Redis, &limits).expect("what was written");
                 assert!(
                     serialize(&again) == first,
-                    "another value behind one way there and back"
+                    "the value changed in a round trip"
                 );
             }
             _ => {}

@@ -249,7 +249,7 @@ fn every_node_has_the_same_change_feed() {
     let second = build(1).join([&addresses[0]]).start().unwrap();
     second.ready().wait().unwrap();
     let Some(Err(Gone { first: from })) = second.changes(1).unwrap().next() else {
-        panic!("it has what it cannot know")
+        panic!("expected a gap before the checkpoint")
     };
     let write = second.execute(["NOTE", "a", "two"]).wait();
     assert_eq!(write.unwrap().as_int(), Some(2));
@@ -281,7 +281,7 @@ fn connect_and_disconnect_emit_events() {
     let is_connection_event =
         |event: &Event| matches!(event, Event::Connected(..) | Event::Disconnected(_));
     let Some(Event::Connected(opened, from)) = watch.find(is_connection_event) else {
-        panic!("nobody came")
+        panic!("no connect event")
     };
     assert_eq!(opened, id);
     assert!(address.contains(&format!("addr={from} ")), "{address}");

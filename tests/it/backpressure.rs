@@ -138,7 +138,7 @@ fn lingering_connections_are_bounded() {
         open.expect("the server's descriptors").count()
     };
     let before = descriptors();
-    eventually("some are there still, and not all", || {
+    eventually("some sockets linger, but not all", || {
         let mut wires: Vec<TestClient> = (0..300).map(|_| server.client()).collect();
         for wire in &mut wires {
             wire.send(b"*2\r\n$abc\r\n");

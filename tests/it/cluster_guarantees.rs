@@ -232,7 +232,7 @@ fn durability_all_waits_for_every_voter_without_delaying_other_writes() {
         assert_eq!(connection.run("EXEC"), Value::Array(vec![Value::Int(4)]));
     }
     eventually(
-        "writes at all are on their way when the voter stands still",
+        "writes at all are in flight while the voter is paused",
         || {
             cluster.pause(paused);
             let overtaken = are_overtaken(&cluster, &mut connections, [leader, other]);

@@ -45,7 +45,7 @@ fn closed_connections_leak_no_descriptors() {
         eventually("their descriptors are closed", || {
             descriptors(&server) <= before
         });
-        eventually("their places are free", || connected(&mut client) == 1);
+        eventually("they are no longer counted", || connected(&mut client) == 1);
         let listed = client.run("CLIENT LIST").text();
         assert_eq!(listed.lines().count(), 1, "{listed}");
     });
@@ -88,7 +88,7 @@ fn connections_above_maxclients_are_rejected() {
         }
         assert_eq!(clients[9].run("PING"), pong());
         clients.truncate(8);
-        eventually("their places are free", || {
+        eventually("a new client is accepted", || {
             let mut client = server.client();
             client.try_send(b"PING\r\n") && client.try_line().as_deref() == Some("+PONG")
         });
@@ -266,7 +266,7 @@ fn client_kill_works_by_id_address_and_type() {
             integer(1)
         );
         killer.expect_close();
-        eventually("their places are free", || {
+        eventually("they are no longer counted", || {
             connected(&mut server.client()) == 1
         });
     });

@@ -345,7 +345,9 @@ fn a_redis_replica_is_not_sent_published_messages() {
         theirs.run(&format!("REPLICAOF 127.0.0.1 {}", server.port())),
         ok()
     );
-    eventually("it follows", || theirs.info("master_link_status") == "up");
+    eventually("the replication link", || {
+        theirs.info("master_link_status") == "up"
+    });
     subscriber.run("SUBSCRIBE channel");
     server
         .client()
@@ -367,7 +369,9 @@ fn a_redis_replica_is_not_sent_values_of_custom_types() {
     let (mut ours, mut theirs) = (TestClient::connect(port), TestClient::connect(redis.port()));
     ours.expect(&[("NOTE synced one", ":1")]);
     assert_eq!(theirs.run(&format!("REPLICAOF 127.0.0.1 {port}")), ok());
-    eventually("it follows", || theirs.info("master_link_status") == "up");
+    eventually("the replication link", || {
+        theirs.info("master_link_status") == "up"
+    });
     ours.expect(&[("NOTE streamed one", ":1"), ("SET after v", "OK")]);
     eventually("the write arrives", || theirs.run("GET after") == bulk("v"));
     theirs.expect(&[("KEYS *", "[after]")]);

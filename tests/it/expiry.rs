@@ -104,7 +104,7 @@ fn hash_fields_expire_individually() {
             wire.run(&format!("HPEXPIRE h:{number} 200 FIELDS 1 brief"));
         }
         assert_eq!(wire.run("DEBUG RELOAD"), ok());
-        eventually("what is left without a field goes", || {
+        eventually("emptied hashes are deleted", || {
             wire.run("DBSIZE") == integer(50)
         });
         for number in 0..50 {

@@ -110,7 +110,7 @@ fn huge_requests_from_a_redis_source_need_cluster_version_2() {
     let (redis, endpoint) =
         Redis::start_in_namespace(&cluster.endpoint(0), directory.path(), in_namespace);
     let replicaof = format!("REPLICAOF 127.0.0.1 {}", redis.port());
-    eventually("it is told to follow", || {
+    eventually("REPLICAOF is accepted", || {
         cluster.try_run(0, &replicaof) == Some(ok())
     });
     eventually("it follows", || {

@@ -76,7 +76,7 @@ fn allocating_commands_are_rejected_at_maxmemory() {
         assert_eq!(after_write, ok());
         assert_eq!(wire.run("DEL k"), integer(1));
         assert_eq!(wire.run("CONFIG SET maxmemory 0"), ok());
-        eventually("there is room", || wire.run("SET k new") == ok());
+        eventually("writes succeed again", || wire.run("SET k new") == ok());
     });
 }
 
@@ -114,7 +114,7 @@ fn lru_evicts_unused_keys() {
         while info(&mut wire, "evicted_keys") < 10_000 {
             assert_eq!(fill(&mut wire, next, 2500, ""), 0);
             next += 2500;
-            assert!(next < 200_000, "nothing makes room");
+            assert!(next < 200_000, "too few keys are evicted");
         }
         // Nearly all recently read keys survive.
         let (after, evicted) = (count_hot_keys(&mut wire), info(&mut wire, "evicted_keys"));

@@ -171,7 +171,10 @@ fn a_stalled_request_blocks_no_other_client() {
             assert_eq!(wire.call(&["SET", &format!("free:{number}"), "x"]), ok());
         }
         let bytes = wire.memory_bytes();
-        assert!(bytes < 256 << 20, "claims reserved memory: {bytes}");
+        assert!(
+            bytes < 256 << 20,
+            "declared lengths reserved memory: {bytes}"
+        );
         stalled[2].send(b"67890\r\n");
         assert_eq!(stalled[2].reply(), ok());
         assert_eq!(wire.run("GET stall"), bulk("1234567890"));

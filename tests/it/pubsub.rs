@@ -266,7 +266,7 @@ fn a_slow_subscriber_blocks_no_other_client() {
                 break;
             }
         }
-        assert_eq!(receivers, 1, "the slow one stays");
+        assert_eq!(receivers, 1, "the slow subscriber is still connected");
         let stats = control.run("INFO stats").text();
         let closed = field(&stats, "client_output_buffer_limit_disconnections");
         assert_eq!(closed, Some("1"));
@@ -312,12 +312,12 @@ fn pubsub_info_and_client_list_report_subscriptions() {
         assert!(!wire.run("CLIENT LIST TYPE normal").text().contains("sub=2"));
         // Subscriptions end when the client disconnects or is killed.
         drop(second);
-        eventually("the one that left is forgotten", || {
+        eventually("the closed client is unsubscribed", || {
             format_reply(&wire.run("PUBSUB NUMSUB a")) == "[a :1]"
         });
         assert_eq!(wire.run("CLIENT KILL TYPE pubsub"), integer(1));
         first.expect_close();
-        eventually("so is the one that was closed", || {
+        eventually("the killed client is unsubscribed", || {
             format_reply(&wire.run("PUBSUB CHANNELS")) == "[]"
         });
         assert_eq!(wire.run("PUBLISH a x"), integer(0));

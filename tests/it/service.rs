@@ -119,7 +119,7 @@ fn systemd_is_notified_of_readiness_and_shutdown() {
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     let next_notification = || {
         let mut text = [0; 256];
-        let length = socket.recv(&mut text).expect("word of the node");
+        let length = socket.recv(&mut text).expect("a notification");
         String::from_utf8_lossy(&text[..length]).into_owned()
     };
     // As in Redis, a supervised process does not daemonize.

@@ -42,7 +42,7 @@ fn run_scenario(server: &Server, steps: &str) {
         }
         clients.get_mut(sender).unwrap().send(&requests).unwrap();
         for line in expectations.split(" | ") {
-            let (receiver, expected) = line.split_once(' ').expect("what is heard");
+            let (receiver, expected) = line.split_once(' ').expect("an expectation");
             let value = clients.get_mut(receiver).expect("a client").reply();
             let value = value.unwrap_or_else(|error| panic!("{step}: {error}"));
             if expected != "*" {
@@ -155,7 +155,7 @@ fn optin_optout_noloop_and_bcast_filter_invalidations() {
         );
         let info = || server.client().run("INFO").text();
         assert_eq!(field(&info(), "tracking_clients"), Some("0"));
-        eventually("nothing is left of it", || {
+        eventually("all prefixes are removed", || {
             field(&info(), "tracking_total_prefixes") == Some("0")
         });
     });
@@ -219,7 +219,7 @@ fn keys_evicted_from_the_tracking_table_are_invalidated() {
             field(&info, name).unwrap().parse::<usize>().unwrap()
         };
         assert!(counted("tracking_total_keys") <= 8 && counted("tracking_total_items") <= 8);
-        eventually("the others are told", || {
+        eventually("evicted keys are invalidated", || {
             cache.poll();
             cache.entries.len() == counted("tracking_total_keys")
         });
@@ -372,7 +372,7 @@ fn expect_no_stale_values(
     });
     let mut other = connect(0);
     for (cache, mode) in caches.iter_mut().zip(modes) {
-        eventually(&format!("what '{mode}' keeps is what is there"), || {
+        eventually(&format!("the '{mode}' cache matches the server"), || {
             cache.poll();
             let mut cached = cache.entries.iter();
             cached.all(|(key, value)| format_reply(&other.run(&format!("GET {key}"))) == *value)
@@ -419,7 +419,7 @@ fn installing_a_checkpoint_invalidates_caches() {
     let written = cluster.number(leader, "raft_last_index");
     writer.run("SET a new");
     let filler = "x".repeat(100_000);
-    eventually("the log begins behind what it has", || {
+    eventually("the log is purged past the follower", || {
         for number in 0..10 {
             writer.run(&format!("SET filler:{number} {filler}"));
         }
@@ -427,7 +427,7 @@ fn installing_a_checkpoint_invalidates_caches() {
         cluster.number(leader, "raft_purged_index") > written + 10
     });
     cluster.resume(lagging);
-    eventually("it keeps what is there", || {
+    eventually("the cache has the new value", || {
         cache.poll();
         if !cache.entries.contains_key("a") {
             cache.read("GET a", &["a"]);

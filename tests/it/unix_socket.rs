@@ -59,7 +59,10 @@ fn clients_connect_over_the_unix_socket() {
         let output = crate::clients::run("redis-cli".as_ref(), &words, None);
         assert_eq!(output.trim_end().len(), long.len());
         server.stop(libc::SIGTERM);
-        assert!(!fs::exists(&path).expect("a folder"), "it was taken along");
+        assert!(
+            !fs::exists(&path).expect("a folder"),
+            "the socket file was not removed"
+        );
     }
 }
 

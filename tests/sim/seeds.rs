@@ -78,7 +78,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, steps_max: u64, plan: impl Fn(u64) -> 
     );
     assert!(
         requests.evicted > 0 || !is_significant,
-        "nothing made room: {requests:?}"
+        "nothing was evicted: {requests:?}"
     );
 }
 
@@ -123,7 +123,7 @@ pub fn run_all(
     let (requests, failures) = (requests.into_inner().unwrap(), failures.into_inner());
     let (passed, steps) = (passed.into_inner(), steps.into_inner());
     eprintln!("{passed} seeds, {steps} steps, {requests:?}");
-    assert_eq!(failures, 0, "so many seeds failed");
+    assert_eq!(failures, 0, "the number of failed seeds");
     (passed, requests)
 }
 
@@ -247,7 +247,7 @@ fn a_seed_runs_deterministically() {
 }
 
 #[test]
-#[ignore = "takes as long as it is told: QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
+#[ignore = "long; configured by QUORATE_SIM_STEPS, QUORATE_SIM_SEED"]
 fn at_length() {
     let first = env_number("QUORATE_SIM_SEED", 1_000_000);
     let steps_max = env_number("QUORATE_SIM_STEPS", 20_000_000);
@@ -255,7 +255,7 @@ fn at_length() {
 }
 
 #[test]
-#[ignore = "one seed, with all that the nodes say: QUORATE_SIM_SEED, QUORATE_SIM_LOG"]
+#[ignore = "one seed, with the nodes' logs: QUORATE_SIM_SEED, QUORATE_SIM_LOG"]
 fn one_seed() {
     if let Ok(filter) = std::env::var("QUORATE_SIM_LOG") {
         let lines = tracing_subscriber::fmt::layer()

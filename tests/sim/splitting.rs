@@ -195,7 +195,7 @@ impl Splitter {
         };
         let victims: Vec<&Rc<Machine>> = cluster.machines.iter().filter(is_victim).collect();
         let numbers: Vec<u64> = victims.iter().map(|one| one.number).collect();
-        tracing::info!("ambush: {fault:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
+        tracing::info!("split fault: {fault:?} of {numbers:?}, {stage:?} on {at}: {split:?}");
         for victim in victims {
             inject(cluster, fault, victim, at);
         }

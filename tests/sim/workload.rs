@@ -522,7 +522,7 @@ impl Worker {
         let done = self.request(session, requests).await.and_then(|reply| {
             with_result(&reply).ok_or_else(|| RequestError {
                 kind: Kind::Fail,
-                reason: "what was watched has changed".to_string(),
+                reason: "a watched key has changed".to_string(),
             })
         });
         let kind = kind_of(&done);

@@ -144,5 +144,5 @@ fn no_import_cycle_crosses_a_folder() {
             }
         }
     }
-    report("imports that close a circle over a folder", violations);
+    report("import cycles that cross a folder", violations);
 }

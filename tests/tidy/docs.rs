@@ -55,7 +55,7 @@ fn files_named_in_documents_exist() {
             }
         }
     }
-    report("documents name what is not there", violations);
+    report("documents mention missing files", violations);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn files_named_in_comments_exist() {
             }
         }
     }
-    report("comments name what is not there", violations);
+    report("comments mention missing files", violations);
 }
 
 /// The spans between backticks in a line.

@@ -30,7 +30,7 @@ fn no_file_has_a_generic_name() {
             }
         }
     }
-    report("names that say nothing", violations);
+    report("generic file names", violations);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn only_the_runner_calls_handlers() {
             }
         }
     }
-    report("handlers called past the runner", violations);
+    report("handlers called outside the runner", violations);
     assert_eq!(calls, 1, "{RUNNER} calls it in one place");
 }
 
@@ -176,5 +176,5 @@ fn source_has_no_todo_markers() {
             }
         }
     }
-    report("notes to oneself", violations);
+    report("leftover markers", violations);
 }

@@ -161,7 +161,7 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
     framed.put_u32(length as u32);
     message
         .encode(&mut framed)
-        .expect("there is room: the length was asked for");
+        .expect("the buffer has the encoded length");
     framed.freeze()
 }
 

@@ -95,7 +95,7 @@ impl<T> Future for Asked<T> {
         }
         match &mut self.stage {
             Stage::Running(future) => future.as_mut().poll(context),
-            Stage::New(_) => unreachable!("it has begun"),
+            Stage::New(_) => unreachable!("the call has started"),
         }
     }
 }

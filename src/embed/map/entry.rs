@@ -84,7 +84,7 @@ where
                     }
                 })
             });
-            Ok(changed.await?.expect("there is one now"))
+            Ok(changed.await?.expect("the closure always returns a value"))
         })
     }
 }

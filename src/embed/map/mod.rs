@@ -282,7 +282,7 @@ where
         let args: [&[u8]; 3] = [cursor, b"COUNT", b"256"];
         let reply = self.run("HSCAN", &args, Levels::default()).await?;
         let [next, found] = reply.items() else {
-            unreachable!("HSCAN answers a cursor and fields");
+            unreachable!("HSCAN returns a cursor and fields");
         };
         let bytes = |reply: &'_ Reply| reply.as_bytes().unwrap_or_default().to_vec();
         let pairs = found.items().chunks_exact(2);

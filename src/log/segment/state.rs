@@ -507,7 +507,7 @@ impl State {
         assert_eq!(
             next.sequence,
             self.tail().sequence + 1,
-            "segments follow each other"
+            "segment numbers are consecutive"
         );
         self.segments.push_back(next);
         self.durable_frames = 0;

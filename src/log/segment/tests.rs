@@ -91,7 +91,7 @@ async fn write_and_kill(directory: &Path, count: u64, sync: impl Fn(u64) -> bool
 fn expect_corrupt(result: Opened) -> String {
     match result {
         Err(Fatal::Corrupt { what: message }) => message,
-        Err(other) => panic!("another refusal: {other}"),
+        Err(other) => panic!("unexpected error: {other}"),
         Ok((_, recovery)) => panic!("opened, with {recovery:?}"),
     }
 }
@@ -356,7 +356,7 @@ fn appends_queued_during_a_durable_write_share_one_frame() {
 fn an_unwritable_directory_fails_open_with_its_path() {
     let result = run_test(async { open(Path::new("/proc/quorate-cannot")) });
     let Err(Fatal::Setup(text)) = result else {
-        panic!("no clear refusal");
+        panic!("expected a setup error");
     };
     assert!(text.contains("/proc/quorate-cannot"), "{text}");
 }

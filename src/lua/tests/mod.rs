@@ -103,7 +103,7 @@ fn run_in_child(name: &str) -> String {
         .output();
     let text = String::from_utf8(child.unwrap().stdout).unwrap();
     let line = text.lines().find_map(|line| line.split_once("found "));
-    line.expect("the child has found something").1.to_string()
+    line.expect("the child prints a result").1.to_string()
 }
 
 const CHILD: &str = "QUORATE_TEST_LUA_CHILD";

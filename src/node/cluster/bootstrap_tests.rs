@@ -156,7 +156,7 @@ fn no_node_counts_for_two_clusters() {
         let all_joined = world.nodes.iter().all(|node| node.member_of != 0);
         assert!(
             all_joined,
-            "seed {seed}: {count} nodes, {} expected: somebody waits for ever",
+            "seed {seed}: {count} nodes, {} expected: a node never joined",
             world.expected
         );
     }

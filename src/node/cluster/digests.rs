@@ -404,7 +404,7 @@ mod tests {
         let samples = decode_samples(&response).unwrap();
         let mut sum = Digest::default();
         (0..3).for_each(|_| sum += digest("part"));
-        assert_eq!(samples.len(), 1, "of the later one a part is missing");
+        assert_eq!(samples.len(), 1, "the later sample is incomplete");
         assert_eq!((samples[0].index, samples[0].digest), (5, sum));
         for len in 1..response.len() - 1 {
             assert!(decode_samples(&response[..len]).is_none_or(|samples| samples.is_empty()));

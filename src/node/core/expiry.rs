@@ -78,7 +78,7 @@ mod tests {
         assert!(expiry.is_due());
         expiry.proposed(Some(7), true);
         expiry.on_batch_done(6);
-        assert!(!expiry.is_due(), "the one before");
+        assert!(!expiry.is_due(), "only an earlier batch is done");
         expiry.on_batch_done(8);
         assert!(expiry.is_due(), "there may be more");
         expiry.proposed(Some(9), false);

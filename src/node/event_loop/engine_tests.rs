@@ -314,10 +314,10 @@ fn keys_expiring_together_are_removed_in_bounded_batches() {
         engine.expire_step();
         let [_, batch] = engine.writes.take();
         let removals = batch.as_ref().map_or(0, |batch| batch.local.callers.len());
-        assert!(removals <= EXPIRE_SCAN_KEYS, "{removals} in one turn");
+        assert!(removals <= EXPIRE_SCAN_KEYS, "{removals} in one iteration");
         proposed += removals;
         if let Some(batch) = batch {
-            assert!(!engine.expire_step(), "others have their turns first");
+            assert!(!engine.expire_step(), "a batch is still in flight");
             engine.deferred.expiry.on_batch_done(batch.local.number);
         }
     }

@@ -160,7 +160,7 @@ impl Running {
         self.jobs.send(Box::new(job)).unwrap();
         result
             .recv_timeout(Duration::from_secs(30))
-            .expect("an end")
+            .expect("the job finishes")
     }
 
     /// Sets keys through the log, and waits until they are applied.
@@ -215,7 +215,7 @@ impl Running {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("a shard waits for ever");
+        panic!("a shard never caught up");
     }
 
     fn stop(self) -> Result<(), Fatal> {

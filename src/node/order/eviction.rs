@@ -229,11 +229,14 @@ mod tests {
         };
         assert!(eviction.bytes_wanted(|| 1000).is_some());
         eviction.start_search(1);
-        assert!(eviction.bytes_wanted(|| 1000).is_none(), "they are looking");
+        assert!(
+            eviction.bytes_wanted(|| 1000).is_none(),
+            "a search is running"
+        );
         eviction.add(Victims::default(), 1000);
         assert!(
             eviction.bytes_wanted(|| 1001).is_none(),
-            "it would go on for ever"
+            "an immediate retry would spin"
         );
         assert!(eviction.bytes_wanted(|| 1000 + EVICTION_RETRY_MS).is_some());
     }

@@ -164,7 +164,11 @@ mod tests {
         entries(&mut group_commit, 40, 100, 200);
         assert_eq!(gap(&group_commit), None);
         entries(&mut group_commit, 1, 100, 4000);
-        assert_eq!(gap(&group_commit), None, "one slow commit is no distance");
+        assert_eq!(
+            gap(&group_commit),
+            None,
+            "one slow commit does not make the quorum distant"
+        );
         entries(&mut group_commit, 200, 100, 15_900);
         assert!((999..=1000).contains(&gap(&group_commit).unwrap().as_micros()));
         entries(&mut group_commit, 200, 3000, 13_000);
@@ -189,12 +193,12 @@ mod tests {
         assert_eq!(
             group_commit.collects_until(10, after(150)),
             None,
-            "all are there"
+            "all commands arrived"
         );
         assert_eq!(
             group_commit.collects_until(1, after(160)),
             None,
-            "they were, once"
+            "the wait has ended"
         );
         group_commit.collect(10, now);
         assert_eq!(

@@ -428,20 +428,23 @@ impl World {
         }
         let mut before = [0; NODES];
         for (origin, submitted) in self.submitted.iter().enumerate() {
-            let outcome = submitted.outcome.as_ref().expect("an answer to everything");
+            let outcome = submitted
+                .outcome
+                .as_ref()
+                .expect("every batch has an outcome");
             match outcome {
                 Ok(index) => {
                     assert!(*index >= submitted.committed.min(*index), "{origin}");
                     assert!(
                         *index >= before[submitted.node],
-                        "{origin} ran before its time"
+                        "{origin} ran out of order"
                     );
                     before[submitted.node] = *index;
                     if submitted.reads {
                         // A read may run just before the entry of a later batch.
                         assert!(
                             index + 1 >= submitted.committed,
-                            "{origin} read what was old"
+                            "{origin} was a stale read"
                         );
                     } else {
                         assert_eq!(log_indexes.get(&origin), Some(index), "{origin}");

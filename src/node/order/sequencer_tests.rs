@@ -532,7 +532,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
             let replies = replies.map(|reply| reply.as_ref().map_or(b'-', |reply| reply[0]));
             (local.callers[0].client, replies.collect())
         }
-        _ => panic!("it was answered"),
+        _ => panic!("expected replies"),
     });
     let answered: Vec<(u64, Vec<u8>)> = answered.collect();
     assert_eq!(answered, [(1, b"0-1".to_vec()), (2, b"2-3".to_vec())]);
@@ -545,7 +545,7 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         state.on_proxy_done(call.call, end, 4);
     }
     let Some(Outgoing::Refuse(local, Unavailable::Uncertain)) = state.outgoing.pop_front() else {
-        panic!("nobody knows");
+        panic!("expected an uncertain outcome");
     };
     assert_eq!(local.callers[0].client, 3);
     assert!(state.queue.is_empty() && state.proxying.is_none());

@@ -154,7 +154,10 @@ mod tests {
             log_bytes += 1;
             assert!(due(log_bytes, 6000));
             state_machine.record_install(4);
-            assert!(!due(log_bytes, 8000), "the other node's covers it");
+            assert!(
+                !due(log_bytes, 8000),
+                "the installed checkpoint covers the growth"
+            );
         });
     }
 }

@@ -167,7 +167,7 @@ pub(super) async fn stop<const COUNT: usize>(nodes: [Node; COUNT]) {
 pub(super) async fn until(mut ready: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !ready() {
-        assert!(Instant::now() < deadline, "nothing for ten seconds");
+        assert!(Instant::now() < deadline, "timed out after ten seconds");
         rt::sleep(Duration::from_millis(2)).await;
     }
 }

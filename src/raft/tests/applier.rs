@@ -70,7 +70,7 @@ impl TestApplier {
             let next = position.index == last.index + 1;
             assert!(
                 next || self.holes_allowed.get(),
-                "{position:?} applied behind {last:?}"
+                "{position:?} applied after {last:?}"
             );
             assert!(position > last);
         }

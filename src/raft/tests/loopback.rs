@@ -180,7 +180,7 @@ async fn until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = ready() {
             return value;
         }
-        assert!(Instant::now() < deadline, "nothing for a minute");
+        assert!(Instant::now() < deadline, "timed out after a minute");
         rt::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -73,7 +73,7 @@ impl MemoryLog {
 
 impl Log for MemoryLog {
     fn append(&self, appended: Vec<Record>, done: Done) {
-        assert!(!self.panics_on_append.get(), "booby trap");
+        assert!(!self.panics_on_append.get(), "injected panic");
         if let Err(error) = self.check() {
             return done(Err(error));
         }
@@ -86,7 +86,7 @@ impl Log for MemoryLog {
             if let Some(last) = last {
                 assert!(
                     record.position > last,
-                    "{:?} behind {last:?}",
+                    "{:?} after {last:?}",
                     record.position
                 );
                 assert_eq!(record.position.index, last.index + 1, "a hole in the log");

@@ -208,7 +208,7 @@ pub async fn until<T>(mut ready: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = ready() {
             return value;
         }
-        assert!(Instant::now() < deadline, "nothing for ten seconds");
+        assert!(Instant::now() < deadline, "timed out after ten seconds");
         Glommio::sleep(Duration::from_millis(2)).await;
     }
 }

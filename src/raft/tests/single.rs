@@ -152,7 +152,7 @@ fn a_checkpoint_purges_the_log_and_a_restart_resumes_from_it() {
         assert_eq!(
             applied_tags(&applier).len(),
             5,
-            "only what is behind it is applied again"
+            "only entries after the checkpoint are replayed"
         );
         assert_eq!(
             group.state().voters.len(),
@@ -248,7 +248,10 @@ fn a_failed_write_fails_everything_and_nothing_panics() {
             .iter()
             .filter(|e| matches!(e, Event::Failed(..)))
             .count();
-        assert_eq!(failures, 2, "a refused proposal is told by value only");
+        assert_eq!(
+            failures, 2,
+            "a rejected proposal is not reported to the applier"
+        );
     });
 }
 

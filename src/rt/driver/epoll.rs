@@ -382,7 +382,7 @@ fn attempt(fd: RawFd, action: Action) -> Option<i32> {
                     failed => failed as isize,
                 }
             }
-            _ => unreachable!("no single operation on a socket"),
+            _ => unreachable!("not a single-shot socket operation"),
         }
     };
     let result = result_of(returned);

@@ -111,7 +111,7 @@ fn run(Job(Op { fd, action }, tag): Job) -> Event {
                     libc::pwritev2(fd, &bytes, 1, offset as libc::off_t, flags)
                 }
                 Action::DataSync => libc::fdatasync(fd) as isize,
-                _ => unreachable!("no operation on a file"),
+                _ => unreachable!("not a file operation"),
             }
         };
         let result = result_of(returned);

@@ -70,12 +70,12 @@ impl Operations {
     /// Polls for an operation's result and resources. Must not be called again after `Ready`.
     pub fn poll(&mut self, index: u32, context: &Context) -> Poll<(i32, Box<dyn Any>)> {
         let operation = self.slots[index as usize].as_mut();
-        let operation = operation.expect("ours until done");
+        let operation = operation.expect("the slot is occupied until the result is taken");
         let Some(result) = operation.result else {
             operation.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
-        Poll::Ready((result, self.remove(index).expect("looked at above")))
+        Poll::Ready((result, self.remove(index).expect("checked above")))
     }
 
     /// Called when an operation's future is dropped. Returns its resources if it has already completed.

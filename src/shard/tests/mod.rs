@@ -106,7 +106,7 @@ impl Host for TestHost<'_> {
     fn unblocked(&mut self, _requester: (usize, u64), _was_unblocked: bool) {}
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
-        assert_ne!(shard, self.shard, "a shard tells itself nothing");
+        assert_ne!(shard, self.shard, "a shard must not send to itself");
         self.channels[self.shard][shard].push_back(message);
     }
 
@@ -170,8 +170,8 @@ fn run_and_compare(
 fn run_seed(seed: u64, shards: usize) {
     let (script, reference, digest) = Generator::new(seed, shards).script();
     let node = run_and_compare(seed, shards, &script, &reference, digest);
-    assert!(!reference.1.is_empty(), "digests on the way");
-    assert_eq!(reference.1, node.replies.1, "the same digests on the way");
+    assert!(!reference.1.is_empty(), "no intermediate digests");
+    assert_eq!(reference.1, node.replies.1, "intermediate digests differ");
     check_key_listings(&script, &node.replies);
 }
 

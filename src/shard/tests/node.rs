@@ -318,7 +318,7 @@ impl Node {
                 let missed = self.replies.0[&probe.number].1 == b":0\r\n";
                 assert!(
                     !(missed && probe.index < length && probe.sent_at > acknowledged),
-                    "row {} was missed behind a later one that DBSIZE did not count",
+                    "key {} was missed after a later one that DBSIZE did not count",
                     probe.index
                 );
             }

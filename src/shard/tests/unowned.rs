@@ -97,7 +97,7 @@ fn replicas_agree_however_much_each_has_dropped() {
         assert!((owned_keys() + 1..KEYS).contains(&keys(&node)));
         run(&mut node, &script, script.deliveries.len());
         assert_eq!((keys(&node), node.digest()), (owned_keys(), digest));
-        assert_eq!(node.replies.1, reference.1, "the same digests on the way");
+        assert_eq!(node.replies.1, reference.1, "intermediate digests differ");
     });
 }
 

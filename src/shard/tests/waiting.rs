@@ -42,7 +42,7 @@ impl Host for WaitHost<'_> {
     fn reply(&mut self, _origin: usize, caller: &Caller, write: &mut dyn FnMut(&mut Vec<u8>)) {
         assert!(
             caller.waiter().is_none(),
-            "a waiter's own command answers a client"
+            "a retry must reply to the original client"
         );
         let mut bytes = Vec::new();
         write(&mut bytes);
@@ -52,7 +52,7 @@ impl Host for WaitHost<'_> {
     }
 
     fn send(&mut self, shard: usize, message: ShardMessage) {
-        assert_ne!(shard, self.shard, "a shard tells itself nothing");
+        assert_ne!(shard, self.shard, "a shard must not send to itself");
         self.io.channels[self.shard][shard].push_back(message);
     }
 

@@ -72,7 +72,7 @@ mod tests {
                 assert_eq!(take_number(&mut &packed[..]), Some(number));
             }
         }
-        assert_eq!(take_number(&mut &[0xFF; 20][..]), None, "it has no end");
+        assert_eq!(take_number(&mut &[0xFF; 20][..]), None, "unterminated");
     }
 
     #[test]

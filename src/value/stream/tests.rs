@@ -359,7 +359,7 @@ fn names_are_stored_once_and_memory_shrinks() {
     }
     assert!(
         stream.heap_bytes() < full / 100,
-        "sparse blocks are packed anew"
+        "sparse blocks are compacted"
     );
     for id in &left {
         stream.delete(*id);

@@ -82,7 +82,7 @@ fn golden_scripts_match() {
             let script = fs::read_to_string(&path).expect("a script is text");
             assert!(
                 script.starts_with("# "),
-                "{} says what it shows",
+                "{} must start with a comment",
                 path.display()
             );
             reset(&server);

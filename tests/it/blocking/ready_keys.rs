@@ -157,7 +157,7 @@ fn repeated_blocking_pops_skip_the_log_and_miss_no_element() {
         let after = control.run("INFO raft").text();
         assert!(
             applied(&after) - applied(&before) < 10,
-            "the log need not know"
+            "empty pops are not logged"
         );
         control.run("RPUSH q 1 2 3");
         for n in ["1", "2", "3"] {

@@ -271,7 +271,7 @@ fn replicaof_unblocks_all_clients_and_replicated_writes_serve_later_readers() {
             assert_eq!(waiter.read_to_end().unwrap(), b"");
         }
         let mut reader = connect(&server);
-        eventually("it follows", || {
+        eventually("the node replicates the source", || {
             let info = control.run("INFO replication").text();
             field(&info, "quorate_source_phase") == Some("following")
         });

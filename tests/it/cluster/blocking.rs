@@ -129,7 +129,7 @@ fn installing_a_checkpoint_unblocks_waiters() {
         assert_eq!(pusher.run("RPUSH q x"), integer(1));
         let pushed = cluster.number(leader, "raft_last_index");
         let filler = "x".repeat(100_000);
-        cluster.await_some("a log without its beginning", |cluster| {
+        cluster.await_some("the log to be purged", |cluster| {
             for n in 0..10 {
                 cluster.try_run(leader, &format!("SET filler:{n} {filler}"))?;
             }
@@ -181,7 +181,7 @@ fn a_waiter_with_durability_all_waits_for_every_voter() {
     waiter.send(b"BLPOP q 0\r\n").unwrap();
     await_blocked(&cluster, leader, 1);
     cluster.kill(follower);
-    cluster.await_some("a voter that is missed", |cluster| {
+    cluster.await_some("the leader to detect the dead voter", |cluster| {
         let reply = cluster.try_run(leader, "WITH DURABILITY all SET k v")?;
         reply.is_error("NOREPLICAS").then_some(())
     });

@@ -100,7 +100,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         assert_eq!(
             cluster.try_run(1, &line),
             Some(ok()),
-            "behind {number} others"
+            "after {number} writes"
         );
         number += 1;
         assert!(
@@ -112,7 +112,7 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
         (cluster.leader() != 0).then_some(())
     });
     let expect_served = || {
-        cluster.await_some("the leader serves for it", |cluster| {
+        cluster.await_some("proxied replies", |cluster| {
             let served = (0..5).all(|_| {
                 expect_reply_or_misconf(cluster, 0, "GET before", "1")
                     && expect_reply_or_misconf(cluster, 0, "SET through:full 1", "OK")
@@ -135,8 +135,8 @@ fn a_member_with_a_full_disk_proxies_and_recovers() {
     let stale = cluster.try_run(0, "WITH CONSISTENCY stale GET before");
     assert_eq!(stale.expect("a reply").text(), "1");
 
-    std::fs::remove_file(&junk).expect("room");
-    cluster.await_some("it goes on", |cluster| {
+    std::fs::remove_file(&junk).expect("the filler is removed");
+    cluster.await_some("the node to resume", |cluster| {
         (cluster.try_run(0, "SET after 1") == Some(ok())).then_some(())
     });
     assert_eq!(

@@ -33,7 +33,7 @@ fn cluster_secret_encrypts_peer_traffic() {
     let Some(cluster) = start_cluster(&open) else {
         return;
     };
-    assert!(plaintext_packets(&cluster) > 0, "nothing was listened to");
+    assert!(plaintext_packets(&cluster) > 0, "the sniffer saw nothing");
     let cluster = start_cluster(&[]).expect("as before");
     assert_eq!(plaintext_packets(&cluster), 0);
 }

@@ -173,7 +173,7 @@ fn check_histories(name: &str, nemesis: &Nemesis<'_>, mut histories: Histories) 
         .map(|one| one.pops_in_doubt)
         .sum::<usize>();
     let (lost, popped) = queues::count_lost(&histories.queues, cluster);
-    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops of which nobody heard");
+    eprintln!("{name}: {popped} jobs popped, {lost} lost in {in_doubt} pops without a reply");
     assert!(lost <= in_doubt, "jobs are missing");
     assert!(leaderless_ms < LEADERLESS_MS_MAX);
     let started = Instant::now();
@@ -216,7 +216,7 @@ fn run_with_faults(
 
 /// Repeats the `Fault` that `QUORATE_FAULT` names (default `MuteLeader`), each time for `QUORATE_FAULT_MS`.
 #[test]
-#[ignore = "for one who looks at one kind of fault"]
+#[ignore = "for debugging one kind of fault"]
 fn one_kind() {
     let wanted = std::env::var("QUORATE_FAULT").unwrap_or("MuteLeader".into());
     let mut all = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat().into_iter();
@@ -245,7 +245,7 @@ fn histories_are_valid_under_process_kills_and_pauses() {
                 nemesis.run_fault(fault, Duration::from_millis(2500));
             }
             let installed = nemesis.checkpoints_installed;
-            assert!(installed > 0, "nobody was far enough behind");
+            assert!(installed > 0, "no node lagged enough to need a checkpoint");
         },
     );
 }

@@ -18,7 +18,7 @@ fn small_traffic(endpoint: &NodeEndpoint, name: &str, stopping: &AtomicBool) -> 
     while !stopping.load(Ordering::SeqCst) {
         let (value, started) = (count.to_string(), Instant::now());
         let written = connection.call(&["SET", name, &value]).expect("a reply");
-        assert_eq!(written, ok(), "{name}, behind {count} others");
+        assert_eq!(written, ok(), "{name}, after {count} rounds");
         let read = connection.call(&["GET", name]).expect("a reply");
         assert_eq!(read, bulk(&value), "{name}");
         longest = longest.max(started.elapsed());

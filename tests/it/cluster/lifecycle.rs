@@ -166,7 +166,7 @@ fn a_wiped_node_joins_as_a_new_one() {
     cluster.wipe(node);
     let leader = cluster.leader();
     assert_eq!(cluster.connect(leader).run("SET a 1"), ok());
-    cluster.await_some("the log begins behind a checkpoint", |cluster| {
+    cluster.await_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
         (cluster.field(leader, "raft_purged_index") != "0").then_some(())
@@ -214,7 +214,7 @@ fn checkpoint_send_rate_limits_the_transfer() {
         let key = format!("key:{n}");
         assert_eq!(connection.call(&["SET", &key, &value]).unwrap(), ok());
     }
-    cluster.await_some("the log begins behind a checkpoint", |cluster| {
+    cluster.await_some("the log to be purged", |cluster| {
         cluster.try_run(leader, "SET b 1")?;
         cluster.try_run(leader, "RAFT SNAPSHOT")?;
         (cluster.field(leader, "raft_purged_index") != "0").then_some(())

@@ -171,7 +171,7 @@ fn a_node_with_the_wrong_secret_cannot_join() {
         cluster.start(3, &["--join", &member, "--cluster-secret", secret]);
         cluster.connect(3);
         // The node keeps retrying; the members count the attempts and keep serving.
-        cluster.await_some("strangers are counted", |cluster| {
+        cluster.await_some("rejected peers are counted", |cluster| {
             (dropped(cluster) > before + 2).then_some(())
         });
         assert_eq!(cluster.field(3, "raft_voters"), "", "{secret:?}");

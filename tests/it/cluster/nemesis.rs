@@ -162,7 +162,7 @@ impl Nemesis<'_> {
             Fault::KillAll => (0..cluster.count()).for_each(|node| cluster.start(node, &[])),
             Fault::WipeFollower => {
                 // Purge the log, so that the node needs a checkpoint however little was written.
-                cluster.await_some("a log without its beginning", |cluster| {
+                cluster.await_some("the log to be purged", |cluster| {
                     let leader = cluster.leader();
                     cluster.try_run(leader, "RAFT SNAPSHOT")?;
                     (cluster.number(leader, "raft_purged_index") > 0).then_some(())
@@ -173,7 +173,7 @@ impl Nemesis<'_> {
             Fault::PauseLeader | Fault::PauseFollower => cluster.resume(node),
             Fault::FullDisk => {
                 let junk = self.disk.expect("a small disk").join("junk");
-                std::fs::remove_file(junk).expect("room");
+                std::fs::remove_file(junk).expect("the filler is removed");
                 // A node whose write has failed acknowledges nothing until it restarts.
                 cluster.kill(node);
                 cluster.start(node, &[]);

@@ -77,7 +77,7 @@ fn cluster_recover_forces_a_new_cluster_from_one_survivor() {
     cluster.stop(one);
     cluster.move_directory(one, &old);
     cluster.start(one, &bootstrap_args);
-    cluster.await_some("it runs as what it was", |cluster| {
+    cluster.await_some("the old cluster id", |cluster| {
         (cluster.field(one, "raft_cluster_id") == cluster_id).then_some(())
     });
     let refused = cluster.connect(one).run("SET key:99 old");

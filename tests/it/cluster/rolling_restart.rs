@@ -21,7 +21,7 @@ fn write(endpoint: &NodeEndpoint, number: usize, acknowledged: &AtomicU64, stopp
         }
         let key = format!("load:{number}:{}", step % 100);
         let reply = connection.call(&["SET", &key, "x"]);
-        assert_eq!(reply.expect("a reply"), ok(), "behind {step} others");
+        assert_eq!(reply.expect("a reply"), ok(), "after {step} writes");
         acknowledged.fetch_add(1, Ordering::SeqCst);
     }
 }

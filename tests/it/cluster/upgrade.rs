@@ -27,9 +27,12 @@ fn replace(cluster: &mut Cluster, node: usize, next: bool) {
 
 fn expect_version(cluster: &Cluster, version: u16) {
     for node in 0..3 {
-        cluster.await_some(&format!("node {node} speaks {version}"), |cluster| {
-            (cluster.number(node, "raft_cluster_version") == u64::from(version)).then_some(())
-        });
+        cluster.await_some(
+            &format!("node {node} is at cluster version {version}"),
+            |cluster| {
+                (cluster.number(node, "raft_cluster_version") == u64::from(version)).then_some(())
+            },
+        );
     }
 }
 

@@ -41,7 +41,7 @@ fn witness_flag(node: usize) -> &'static str {
 
 /// Waits until all three nodes have applied the leader's whole log.
 fn await_caught_up(cluster: &Cluster) {
-    cluster.await_some("all have all", |cluster| {
+    cluster.await_some("all nodes to catch up", |cluster| {
         let last = cluster.number(cluster.leader(), "raft_last_index");
         let has = |node| cluster.number(node, "raft_applied_index") >= last;
         (0..3).all(has).then_some(())
@@ -168,7 +168,7 @@ fn a_witness_serves_no_data_and_is_not_counted_by_wait() {
     let lines: Vec<String> = (0..60).map(|n| format!("SET key:{n} {filler}")).collect();
     connection.pipeline(&lines).unwrap();
     assert_eq!(connection.run("RAFT SNAPSHOT"), ok());
-    cluster.await_some("the log goes", |cluster| {
+    cluster.await_some("the log to be purged", |cluster| {
         (cluster.number(leader, "raft_purged_index") > last).then_some(())
     });
     cluster.start(WITNESS, &["--witness", "yes"]);

@@ -147,7 +147,7 @@ pub fn compare(dataset: &Dataset, writers: &mut [&mut Writer]) -> Result<(), Str
     match shared == ticks {
         true => Ok(()),
         false => Err(format!(
-            "transactions came apart: the shared count is {shared}, the connections' own {ticks}"
+            "a transaction was not atomic: the shared count is {shared}, the connections' own {ticks}"
         )),
     }
 }
@@ -312,7 +312,7 @@ fn difference(model: &Dataset, found: &Dataset) -> String {
         }
     }
     let extra = found.keys().filter(|key| !model.contains_key(*key));
-    lines.extend(extra.map(|key| format!("{} is too much", format_bytes(key))));
+    lines.extend(extra.map(|key| format!("{} is unexpected", format_bytes(key))));
     lines.truncate(20);
     lines.join("; ")
 }

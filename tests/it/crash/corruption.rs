@@ -189,7 +189,7 @@ fn a_bit_flip_in_a_checkpoint_is_refused_with_its_row() {
 #[test]
 fn a_missing_checkpoint_with_a_purged_log_is_refused() {
     let original = populated(30, 40, StopMode::Kill);
-    fs::remove_dir_all(original.path().join("checkpoint")).expect("it goes");
+    fs::remove_dir_all(original.path().join("checkpoint")).expect("the removal");
     let output = expect_refusal(original.path()).output;
     assert!(
         output.contains("the entries between are missing"),
@@ -200,7 +200,7 @@ fn a_missing_checkpoint_with_a_purged_log_is_refused() {
 #[test]
 fn a_missing_log_with_a_checkpoint_is_refused() {
     let original = populated(30, 40, StopMode::Kill);
-    fs::remove_dir_all(original.path().join("log")).expect("it goes");
+    fs::remove_dir_all(original.path().join("log")).expect("the removal");
     let output = expect_refusal(original.path()).output;
     assert!(output.contains("log files are missing"), "{output}");
 }
@@ -259,7 +259,7 @@ fn a_lost_node_id_or_vote_is_refused() {
         };
         expect_error("writes are present");
         // Without the write counter, the missing row itself is detected.
-        fs::remove_file(copy.path().join("meta.count")).expect("it goes");
+        fs::remove_file(copy.path().join("meta.count")).expect("the removal");
         expect_error(missing);
     }
 }

@@ -106,7 +106,7 @@ impl Model {
         };
         match expected {
             Expected::Value(expected) if expected == *reply => Ok(()),
-            Expected::Value(expected) => Err(format!("{expected:?} was due, not {reply:?}")),
+            Expected::Value(expected) => Err(format!("{expected:?} was expected, not {reply:?}")),
             Expected::Anything => Ok(()),
             Expected::MemberOf(key) => self.pop_member(&key, reply),
             Expected::DeadlineOf(key) => self.learn_deadline(&key, reply),

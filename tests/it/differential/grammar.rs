@@ -185,7 +185,7 @@ impl fmt::Display for Step {
                 let lines: Vec<String> = lines.iter().map(|line| format!("{line:?}")).collect();
                 write!(out, "{client}: {}", lines.join(" "))
             }
-            Step::Reconnect { client } => write!(out, "{client} leaves"),
+            Step::Reconnect { client } => write!(out, "{client} reconnects"),
         }
     }
 }
@@ -240,7 +240,7 @@ impl Step {
                 let mut line = ["CLIENT", "UNBLOCK"].map(String::from).to_vec();
                 line.push(format!("@{client}"));
                 line.extend(rng.one_in(2).then(|| "ERROR".into()));
-                let client = others.next().expect("one who does not wait");
+                let client = others.next().expect("an unblocked client");
                 Step::Send {
                     client,
                     lines: vec![line],

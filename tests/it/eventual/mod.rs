@@ -250,12 +250,14 @@ fn maxmemory_evicts_the_oldest_keys_or_rejects_writes() {
         replies.filter(|reply| reply.is_error("OOM")).count()
     };
     assert!(fill(&mut connection, "refused", 80_000) > 0);
-    eventually("it says so", || {
+    eventually("writes fail with OOM", || {
         connection.run("SET one more").is_error("OOM")
     });
     assert_eq!(connection.run("GET refused:0"), bulk(&value));
     connection.run("CONFIG SET maxmemory-policy allkeys-lru");
-    eventually("there is room", || connection.run("SET one more") == ok());
+    eventually("eviction frees memory", || {
+        connection.run("SET one more") == ok()
+    });
     assert_eq!(fill(&mut connection, "taken", 80_000), 0);
     assert_eq!(connection.run("GET refused:0"), Value::Nil);
     assert_eq!(connection.run("GET taken:79999"), bulk(&value));

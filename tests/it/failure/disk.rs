@@ -143,7 +143,7 @@ fn write_until_full(disk: &Mounted, durability: &str) -> (Node, usize, String) {
         assert!(is_expected.contains(&true), "{durability}: {refusal}");
         check(&mut connection, count);
         let Value::Error(reply) = connection.run("SET a b") else {
-            eventually("the log says so", || {
+            eventually("the recovery is logged", || {
                 node.output().contains("log writes resumed")
             });
             return false;

@@ -196,7 +196,7 @@ fn a_removed_voter_of_a_new_group_does_not_rejoin_the_old_one() {
     let (parent, address) = (cluster.address(0), cluster.address(2));
     let old_args = ["--join", &parent, "--join-as", "learner"];
     await_reply(&cluster, 1, &format!("RAFT REMOVEPEER {address}"), "OK");
-    eventually("the old group has heard of it", || {
+    eventually("the old group learns of the removal", || {
         !format_reply(&cluster.try_run(0, "CLUSTER NODES").unwrap()).contains(&address)
     });
     cluster.kill(2);

@@ -110,7 +110,7 @@ fn the_feed_enforces_acls() {
     assert_eq!(keys, ["own:a", "own:b"]);
     wire.run("ACL SETUSER ada off");
     // The HTTP thread sees the ACL change asynchronously.
-    crate::kit::eventually("he hears no more", || {
+    crate::kit::eventually("the stream is closed", || {
         wire.run("SET own:c 1");
         let mut line = String::new();
         events.0.read_line(&mut line).is_ok_and(|bytes| bytes == 0)
@@ -123,7 +123,7 @@ fn a_trimmed_position_returns_410_and_a_disabled_feed_400() {
     let mut wire = server.client();
     let key = "k".repeat(30_000);
     let mut gone = None;
-    crate::kit::eventually("the first ones go", || {
+    crate::kit::eventually("the oldest changes are trimmed", || {
         assert_eq!(wire.run(&format!("SET {key} 1")), ok());
         let response = client.send("GET /v1/changes?from=1", b"");
         gone = HttpResponse::head(&mut { response }).filter(|response| response.status == 410);

@@ -50,7 +50,7 @@ fn probes_report_leadership_and_quorum_loss() {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let client = |node: usize| Client::in_namespace_of(&cluster.endpoint(node), ports[node]);
-    eventually("the leader says so", || {
+    eventually("the leader probe succeeds", || {
         client(leader).request("GET /readyz?leader").status == 200
     });
     // The probes read a view of the cluster that is published once per tick.

@@ -61,7 +61,7 @@ fn metrics_have_the_names_that_dashboards_use() {
     assert_eq!(value("redis_db_keys_expiring{db=\"db0\"}"), 1.0);
     assert_eq!(value("redis_commands_total{cmd=\"set\"}"), 2.0);
     assert_eq!(value("redis_commands_total{cmd=\"exec\"}"), 1.0);
-    assert!(!text.contains("\"__"), "what no client can send is shown");
+    assert!(!text.contains("\"__"), "an internal command is exported");
     assert_eq!(
         (
             value("redis_cluster_state"),

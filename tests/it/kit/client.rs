@@ -89,7 +89,7 @@ impl TestClient {
     /// When it does not.
     pub fn read_to_end(&mut self) -> Vec<u8> {
         let rest = self.0.read_to_end();
-        rest.unwrap_or_else(|error| panic!("the connection stays: {error}"))
+        rest.unwrap_or_else(|error| panic!("the connection was not closed: {error}"))
     }
 
     /// Asserts that the server closes the connection without sending more.

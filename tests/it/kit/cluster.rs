@@ -175,7 +175,9 @@ impl Cluster {
     /// # Panics
     /// If the nodes share a loopback.
     pub fn network(&self) -> &Network {
-        self.network.as_ref().expect("nodes that live apart")
+        self.network
+            .as_ref()
+            .expect("a cluster made by with_network")
     }
 
     pub fn address(&self, node: usize) -> String {
@@ -339,7 +341,7 @@ impl Cluster {
     /// Deletes all data of a stopped node.
     pub fn wipe(&mut self, node: usize) {
         assert!(!self.is_running(node), "node {node} runs");
-        std::fs::remove_dir_all(&self.members[node].directory).expect("the data go");
+        std::fs::remove_dir_all(&self.members[node].directory).expect("the directory is removed");
     }
 
     /// A node's output since its last start.
@@ -417,7 +419,7 @@ impl Cluster {
         let leader = self.leader();
         let mut others = (0..self.count()).map(|step| (leader + 1 + step) % self.count());
         let found = others.find(|node| *node != leader && self.is_running(*node));
-        found.expect("a node beside the leader")
+        found.expect("a running follower")
     }
 
     /// Waits until each of the first `count` nodes is a voter and takes writes.
@@ -458,7 +460,7 @@ impl Cluster {
             }
             assert!(
                 started.elapsed() < TEST_TIMEOUT,
-                "waited in vain for: {what}"
+                "timed out waiting for: {what}"
             );
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -486,7 +488,7 @@ impl Drop for Cluster {
         }
         for (number, member) in self.members.iter().enumerate() {
             if let Some(node) = &member.node {
-                eprintln!("--- what node {number} said ---\n{}", node.output());
+                eprintln!("--- output of node {number} ---\n{}", node.output());
             }
         }
         if let Some(root) = self.root.take() {

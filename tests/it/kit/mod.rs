@@ -63,7 +63,7 @@ pub fn eventually(what: &str, mut done: impl FnMut() -> bool) {
     while !done() {
         assert!(
             started.elapsed() < TEST_TIMEOUT,
-            "waited in vain for: {what}"
+            "timed out waiting for: {what}"
         );
         std::thread::sleep(Duration::from_millis(20));
     }

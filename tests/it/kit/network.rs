@@ -69,7 +69,7 @@ impl Namespace {
         let before = thread_namespace()?;
         enter(self.0.as_raw_fd())?;
         let result = action();
-        enter(before.as_raw_fd()).expect("the way back");
+        enter(before.as_raw_fd()).expect("the previous namespace is restored");
         result
     }
 

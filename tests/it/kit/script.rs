@@ -43,7 +43,9 @@ impl Script {
     pub fn send_line(&mut self, line: &str) {
         // A single write.
         let line = format!("{line}\n");
-        self.input.write_all(line.as_bytes()).expect("it listens");
+        self.input
+            .write_all(line.as_bytes())
+            .expect("the program reads its input");
     }
 }
 

@@ -121,7 +121,7 @@ impl Server {
         // Read to EOF, so that the server no longer counts this connection.
         let sent = connection.send(b"QUIT\r\n");
         let rest = sent.and_then(|()| connection.read_to_end());
-        assert_eq!(rest.expect("a farewell"), b"+OK\r\n");
+        assert_eq!(rest.expect("a reply to QUIT"), b"+OK\r\n");
         self.node = Some(node);
     }
 
@@ -144,7 +144,7 @@ impl Drop for Server {
         if let Some(node) = &self.node
             && std::thread::panicking()
         {
-            eprintln!("--- what the server said ---\n{}", node.output());
+            eprintln!("--- server output ---\n{}", node.output());
         }
     }
 }

@@ -31,7 +31,7 @@ fn scheduled_backups_are_rotated_and_restorable() {
     let mut client = node.connect();
     assert_eq!(client.run("SET key value"), ok());
     let mut seen = BTreeSet::new();
-    eventually("backups come and go", || {
+    eventually("backups are rotated", || {
         seen.append(&mut names(&backups));
         seen.len() > 3
     });
@@ -70,7 +70,7 @@ fn a_backup_dated_in_the_future_is_reported_and_displaces_none() {
     let mut client = node.connect();
     assert_eq!(client.run("SET key value"), ok());
     let mut seen = BTreeSet::new();
-    eventually("backups come and go", || {
+    eventually("backups are rotated", || {
         seen.append(&mut names(&backups));
         seen.len() > future.len() + 3
     });
@@ -105,7 +105,7 @@ fn a_failed_backup_is_reported_in_info_and_metrics() {
         &["--backup-dir", path_str(&folder)],
     );
     let mut client = node.connect();
-    eventually("it says so", || {
+    eventually("INFO reports the failure", || {
         let info = client.run("INFO persistence").text();
         let error = field(&info, "backup_trouble").unwrap_or_default();
         field(&info, "backup_last_status") == Some("err") && error.contains("file/backups")

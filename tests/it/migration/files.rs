@@ -191,7 +191,7 @@ fn a_redis_aof_is_imported() {
     fill(&mut theirs, &mut SeededRng::new(3), KEYS / 4);
     // After the rewrite, the AOF is an RDB base followed by commands.
     assert!(!theirs.run("BGREWRITEAOF").is_error(""));
-    crate::kit::eventually("the log was written anew", || {
+    crate::kit::eventually("the AOF is rewritten", || {
         let info = theirs.run("INFO persistence").text();
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });

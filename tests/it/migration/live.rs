@@ -36,7 +36,7 @@ pub(super) fn replicate_from(ours: &mut Connection, port: u16) {
     let reply = ours.run(&line);
     // `REPLICAOF` discards existing data, so a non-empty node wants it repeated as confirmation.
     if reply.is_error("") {
-        assert_eq!(ours.run(&line), ok(), "behind {reply:?}");
+        assert_eq!(ours.run(&line), ok(), "after {reply:?}");
     }
 }
 
@@ -108,7 +108,7 @@ fn replicaof_supports_tls_and_authentication() {
     let server = Server::start(1, &[&["--tls-replication", "yes"][..], &files].concat());
     let mut ours = Connection::open(server.port(), TEST_TIMEOUT).unwrap();
     replicate_from(&mut ours, port);
-    eventually("it says what is missing", || {
+    eventually("INFO asks for masterauth", || {
         let info = ours.run("INFO replication").text();
         field(&info, "quorate_source_trouble").is_some_and(|text| text.contains("masterauth"))
     });
@@ -234,7 +234,11 @@ fn cut_over_under_load(rounds: usize) {
         let cutover = ["cutover", &source, &target, "--hold", "60"];
         let moved = quorate_prepared(&cutover, |command| cluster.set_namespace(0, command));
         moved.expect_success();
-        assert_eq!(full_sync_count(&theirs), full_syncs, "all was sent again");
+        assert_eq!(
+            full_sync_count(&theirs),
+            full_syncs,
+            "an unexpected full sync"
+        );
         let ended = writers.into_iter().map(Writer::stop);
         let mut ours = cluster.connect((round + 2) % 3);
         assert_eq!(ours.run(&format!("SET moved {round}")), ok());

@@ -220,7 +220,7 @@ fn a_redis_replica_stays_equal_under_random_commands() {
         assert_eq!(theirs.run("FUNCTION LIST"), Value::Array(Vec::new()));
 
         let refused = info(&mut theirs, "stats", "unexpected_error_replies");
-        assert_eq!(refused, "0", "it was told what it does not know");
+        assert_eq!(refused, "0", "the replica rejected a command");
         let expiring = "HPEXPIRE fields 1000000 FIELDS 1 a";
         for line in ["MULTI", "HSET fields a 1", expiring, "SET beside 1", "EXEC"] {
             assert!(!ours.run(line).is_error(""), "{line}");

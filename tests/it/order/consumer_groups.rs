@@ -72,7 +72,7 @@ fn each_entry_is_acknowledged_once() {
         for acked in &acked {
             let new = acked.iter().filter(|(_, deliveries)| *deliveries == 0);
             let order: Vec<(u64, u64)> = new.map(|(id, _)| id_of(id)).collect();
-            assert!(order.is_sorted(), "what is new comes in its order");
+            assert!(order.is_sorted(), "new entries are out of order");
             for (id, _) in acked {
                 *times.entry(id.clone()).or_insert(0) += 1;
             }
@@ -80,7 +80,7 @@ fn each_entry_is_acknowledged_once() {
         assert_eq!(times.len(), PRODUCERS * ENTRIES);
         assert!(times.values().all(|times| *times == 1));
         let claimed = acked.iter().flatten().filter(|(_, times)| *times > 0);
-        assert!(claimed.count() > 20, "nobody took anything over");
+        assert!(claimed.count() > 20, "too few entries were claimed");
         assert_eq!(control.run("XPENDING jobs g").elements()[0].int(), 0);
     });
 }

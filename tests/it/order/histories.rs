@@ -139,7 +139,7 @@ fn with_a_stale_read(events: &[Event]) -> Vec<Event> {
             return events;
         }
     }
-    panic!("no read of a list behind its last append");
+    panic!("no read of a list after its last append");
 }
 
 /// Injects a torn `MSET`: a read sees one of its keys written and another still missing.

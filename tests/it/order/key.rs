@@ -138,5 +138,5 @@ pub fn with_a_stale_read(history: &[Operation<KeyModel>]) -> Vec<Operation<KeyMo
             return history;
         }
     }
-    panic!("no read behind two writes of its key");
+    panic!("no read after two writes of its key");
 }

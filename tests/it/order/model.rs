@@ -56,7 +56,7 @@ impl Model {
     }
 
     fn exec(&mut self) -> Value {
-        let queued = self.queued.take().expect("EXEC behind MULTI");
+        let queued = self.queued.take().expect("EXEC after MULTI");
         let watched = std::mem::take(&mut self.watched);
         if watched
             .iter()
