@@ -9,7 +9,7 @@ fn main() {
 }
 
 /// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.
-/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/mimalloc.rs` links the result:
+/// `libmimalloc-sys` has no option for that, so only its sources are used. `src/bin/quorate/mimalloc.rs` links the result:
 /// a crate that depends on the library does not get it.
 fn mimalloc() {
     let include = env::var("DEP_MIMALLOC_INCLUDE_DIR").expect("libmimalloc-sys names its headers");
@@ -30,9 +30,9 @@ fn mimalloc() {
     println!("cargo:rustc-link-search=native={out}");
 }
 
-/// Builds Lua 5.1 with `src/lua/guard.h` force-included. That header explains why.
+/// Builds Lua 5.1 with `src/command/lua/guard.h` force-included. That header explains why.
 fn lua() {
-    println!("cargo:rerun-if-changed=src/lua/guard.h");
+    println!("cargo:rerun-if-changed=src/command/lua/guard.h");
     let folder = env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let target = env::var("TARGET").expect("cargo sets TARGET");
 
@@ -43,7 +43,7 @@ fn lua() {
     // `-fwrapv`: some of Lua's checks expect integer overflow to wrap. `-fexceptions`: a Rust panic in a callback may
     // unwind through Lua.
     let flags = format!(
-        "{others} -include '{folder}/src/lua/guard.h' -fwrapv -ffp-contract=off -fexceptions"
+        "{others} -include '{folder}/src/command/lua/guard.h' -fwrapv -ffp-contract=off -fexceptions"
     );
     // SAFETY: this program has no other thread.
     unsafe {

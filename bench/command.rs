@@ -3,11 +3,11 @@
 use std::hint::black_box;
 
 use criterion::Criterion;
-use quorate::acl::User;
+use quorate::base::config::Config;
+use quorate::base::slot::slot_of;
 use quorate::command::{by_name, permits, resolve, rule_options};
-use quorate::config::Config;
-use quorate::resp::{Args, Decoder};
-use quorate::slot::slot_of;
+use quorate::data::acl::User;
+use quorate::net::resp::{Args, Decoder};
 
 use crate::request;
 

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::Criterion;
-use quorate::keyspace::{ChangeSink, Keyspace, WriteHandle};
+use quorate::data::keyspace::{ChangeSink, Keyspace, WriteHandle};
 
 /// Key counts that fit in the L2 cache, and that fit in no cache.
 const COUNTS: [(&str, usize); 2] = [("1k keys", 1_000), ("1M keys", 1_000_000)];

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use criterion::{Criterion, Throughput};
 use futures::channel::oneshot;
-use quorate::log::{self, Backend, Log, Options, Position, Record};
 use quorate::rt::{self, Doorbell, Runtime};
+use quorate::storage::log::{self, Backend, Log, Options, Position, Record};
 
 /// The log is purged after this many appends.
 const PURGE_EVERY: u64 = 4096;

@@ -3,8 +3,8 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput};
-use quorate::lua::{Input, Limits, Server, run};
-use quorate::resp::{Args, Error, Protocol, Reply};
+use quorate::command::lua::{Input, Limits, Server, run};
+use quorate::net::resp::{Args, Error, Protocol, Reply};
 
 /// A server whose commands return immediately.
 struct NoopServer;

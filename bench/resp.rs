@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput};
-use quorate::resp::{Decoded, Decoder, Protocol, Reply, encode};
+use quorate::net::resp::{Decoded, Decoder, Protocol, Reply, encode};
 
 use crate::request;
 

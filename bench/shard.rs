@@ -4,13 +4,13 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{Criterion, Throughput};
+use quorate::base::metrics::{CoreMetrics, Timing, short_bytes_max};
+use quorate::base::slot::slot_of;
 use quorate::command::{Listener, Spec, by_name, mutation};
-use quorate::keyspace::OrderSlice;
-use quorate::metrics::{CoreMetrics, Timing, short_bytes_max};
-use quorate::resp::{Args, Protocol, Reply};
+use quorate::data::keyspace::OrderSlice;
+use quorate::data::value::Digest;
+use quorate::net::resp::{Args, Protocol, Reply};
 use quorate::shard::{BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, WaiterId};
-use quorate::slot::slot_of;
-use quorate::value::Digest;
 
 /// Buffers replies as a connection does, and records metrics as a core does.
 #[derive(Default)]

@@ -141,105 +141,47 @@
 //! `ARCHITECTURE.md` describes them.
 
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod address;
+pub mod api;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod clock;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod compat;
-mod disk;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod error;
-mod escape;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod glob;
-mod http_client;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod layout;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod limits;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod slot;
-mod sync;
-mod version;
-
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod acl;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod config;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod database;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod legacy;
-mod merge;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod metrics;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod resp;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod rt;
-
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod changes;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod log;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod lua;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod session;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod tls;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod value;
-
+pub mod base;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod catalog;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod checkpoint;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod discovery;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod keyspace;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod rdb;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod resp_client;
-
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod backup_store;
+pub mod client;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod command;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod raft;
-
+pub mod data;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod client;
+pub mod features;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod eventual;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod psync;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod pubsub;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod shard;
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod tracking;
-
+pub mod net;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod node;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod replicaof;
+pub mod psync;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod raft;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod rt;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod server;
-
-mod assembly;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod embed;
-mod inprocess;
-
+pub mod shard;
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod http;
+pub mod storage;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tools;
+
+// Released module paths, for applications only: this crate uses the full ones.
+#[doc(hidden)]
+pub use self::{
+    api::{embed, http},
+    base::{address, config, error},
+    data::acl,
+    features::changes,
+    net::discovery,
+};
 
 #[doc(inline)]
 pub use self::{

@@ -9,7 +9,7 @@
 //! A row is its table number (1 byte), 1 for a put or 0 for a removal, its name and, for a put, its value. Name and
 //! value are length-prefixed (4 bytes, little-endian).
 
-use crate::value::{ImageError, ImageReader};
+use crate::data::value::{ImageError, ImageReader};
 
 use super::{Table, VERSION, version};
 

@@ -6,11 +6,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::error::Fatal;
-use crate::legacy;
-use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
-use crate::log::directory::replace_file;
-use crate::log::meta::Meta;
+use crate::base::error::Fatal;
+use crate::base::legacy;
+use crate::base::legacy::raft::{LOG_END_KEY, VOTE_KEY};
+use crate::storage::log::directory::replace_file;
+use crate::storage::log::meta::Meta;
 
 use super::version;
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::limits::{DROP_REASON_CHARS_MAX, DROP_REASONS_MAX};
+use crate::base::limits::{DROP_REASON_CHARS_MAX, DROP_REASONS_MAX};
 
 const OTHER_REASONS: &str = "other reasons";
 

@@ -17,7 +17,7 @@
 //! | `generation` | see [`Catalog::generation`] |
 //! | `missing:GROUP` | 1; see [`Catalog::missing_groups`] |
 
-use crate::slot::SlotRange;
+use crate::base::slot::SlotRange;
 
 use super::owned_slots::{END, PLANNED, RELEASED, START, UNOWNED, parse, row};
 use super::{Catalog, Change, Row, Table};

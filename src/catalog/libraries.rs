@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::value::ImageReader;
+use crate::data::value::ImageReader;
 
 use super::{Catalog, Change, Row, Table, version};
 

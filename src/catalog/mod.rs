@@ -28,7 +28,7 @@
 //!
 //! # Released data always opens
 //! - A directory or `DUMP` payload of any release opens in every later one, with no release in between.
-//! - No reader is removed. When a layout is no longer written, its reader moves to [`crate::legacy`].
+//! - No reader is removed. When a layout is no longer written, its reader moves to [`crate::base::legacy`].
 //! - A log entry replays to the result it had, even if that was a bug or an error. The old branch of
 //!   rule 3 therefore stays, and a new option of an existing command needs one too.
 //! - A migration is automatic and survives `kill -9` at any point.
@@ -58,9 +58,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use crate::acl::Users;
-use crate::config::{Durability, Eviction};
-use crate::value::{Digest, EncodingLimits};
+use crate::base::config::{Durability, Eviction};
+use crate::data::acl::Users;
+use crate::data::value::{Digest, EncodingLimits};
 
 pub use change::{Change, Row};
 pub use dropped::Dropped;

@@ -9,7 +9,7 @@
 //! | `revision`, `flushed` | see `shared.rs` |
 //! | others | see `handover.rs` |
 
-use crate::slot::{SlotRange, slot_of};
+use crate::base::slot::{SlotRange, slot_of};
 
 use super::{Catalog, Change, Row, Table, version};
 

@@ -13,7 +13,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::log::directory;
+use crate::storage::log::directory;
 
 use super::directory::stored_version;
 use super::{Catalog, Change, Row, Table, version};
@@ -105,7 +105,7 @@ impl SavedUsers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::User;
+    use crate::data::acl::User;
 
     fn saved() -> (Catalog, SavedUsers) {
         let (mut catalog, mut change) = (Catalog::default(), Change::default());

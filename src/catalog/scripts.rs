@@ -9,7 +9,7 @@
 //! Loaded scripts stay until `SCRIPT FLUSH`. Scripts cached by `EVAL` are evicted oldest first, since a client that
 //! embeds arguments in its scripts creates a new one with each call.
 
-use crate::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
+use crate::base::limits::{EVAL_SCRIPTS_BYTES_MAX, EVAL_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 
 use super::{Catalog, Change, Row, Table};
 

@@ -1,8 +1,8 @@
 //! Cluster-wide settings: their table, parsing and formatting.
 
-use crate::config::{Durability, Eviction};
-use crate::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
-use crate::value::EncodingLimits;
+use crate::base::config::{Durability, Eviction};
+use crate::base::limits::{SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_WORK_DEFAULT};
+use crate::data::value::EncodingLimits;
 
 use super::version;
 

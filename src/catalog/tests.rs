@@ -95,7 +95,7 @@ fn a_directory_of_a_newer_version_is_rejected() {
 
 #[test]
 fn the_smallest_member_limits_scripts_from_version_3_unless_the_limit_is_set() {
-    let default = crate::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
+    let default = crate::base::limits::SCRIPT_MEMORY_BYTES_DEFAULT;
     let after = |catalog: &mut Catalog, change: Change| {
         apply(catalog, &change).unwrap();
         let bytes = catalog.script_limits().memory_bytes;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::acl::{RuleOptions, User, Users};
+use crate::data::acl::{RuleOptions, User, Users};
 
 use super::{Catalog, Change, Row, Table};
 
@@ -34,7 +34,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::{CommandSet, DEFAULT, RuleTarget};
+    use crate::data::acl::{CommandSet, DEFAULT, RuleTarget};
 
     const OPTIONS: RuleOptions = RuleOptions {
         names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),

@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::acl::User;
+use crate::base::config::{Config, Name};
+use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
+use crate::base::metrics::{BackupInfo, Counters};
 use crate::command::Outcome;
-use crate::config::{Config, Name};
-use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX};
-use crate::metrics::{BackupInfo, Counters};
+use crate::command::session::{ReplyMode, Role, Session, Watched};
+use crate::data::acl::User;
+use crate::net::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
 use crate::psync;
-use crate::resp::{Error, Protocol, Reply, encode, encode_bulk, encode_error, parse_int};
-use crate::session::{ReplyMode, Role, Session, Watched};
 use crate::shard::{Caller, DEMOTED};
 
 use super::blocking::{Blocking, Wait};
@@ -326,7 +326,7 @@ impl Client {
 
     /// Diverts the last awaited reply to the transaction, which is in [`ExecPhase::KeysInFlight`].
     ///
-    /// [`ExecPhase::KeysInFlight`]: crate::session::ExecPhase::KeysInFlight
+    /// [`ExecPhase::KeysInFlight`]: crate::command::session::ExecPhase::KeysInFlight
     pub fn keep_last(&mut self) {
         if let Some(last @ (ReplySlot::Awaited | ReplySlot::Muted)) = self.outstanding.back_mut() {
             *last = ReplySlot::ForExec;

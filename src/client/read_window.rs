@@ -1,7 +1,7 @@
 //! The window of a connection's reads in flight. It shrinks when replies are large, since all of them may arrive
 //! in one iteration.
 
-use crate::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
+use crate::base::limits::{OUTPUT_BYTES_PAUSE, READ_WINDOW_INITIAL, REPLIES_OUTSTANDING_MAX};
 
 /// Limits a connection's reads that run on other cores or in a batch.
 #[derive(Debug, Clone, Copy)]

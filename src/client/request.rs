@@ -3,7 +3,7 @@
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::{Group, Spec, by_id, custom, mutation};
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 use crate::shard::Caller;
 
 use super::Client;

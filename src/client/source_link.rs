@@ -3,10 +3,10 @@
 //! While the cluster replicates from a source, its leader presents itself as a replica of that source. The other nodes
 //! stay replicas of the leader, as in a chain of Redis servers.
 
+use crate::base::config::redact;
+use crate::base::metrics::Fields;
 use crate::catalog::{Phase, Source};
-use crate::config::redact;
-use crate::metrics::Fields;
-use crate::resp::Reply;
+use crate::net::resp::Reply;
 
 /// The link's status, known only to the node that connects to the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

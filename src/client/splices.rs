@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::resp::encode_bulk_header;
+use crate::net::resp::encode_bulk_header;
 
 /// Values, each with the position in the output buffer at which it belongs.
 #[derive(Default)]

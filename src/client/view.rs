@@ -1,9 +1,9 @@
 //! A connection as `CLIENT LIST` and `INFO` see it.
 
-use crate::clock;
-use crate::escape;
-use crate::resp::Protocol;
-use crate::session::{Role, Session, TrackingMode};
+use crate::base::clock;
+use crate::base::escape;
+use crate::command::session::{Role, Session, TrackingMode};
+use crate::net::resp::Protocol;
 
 use super::connection::Client;
 

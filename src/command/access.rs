@@ -3,9 +3,9 @@
 //! The default follows from the flags and route (a read: `RO access`; a write: `RW access update`); this file lists the
 //! exceptions. Introspection and ACL checks use it.
 
-use crate::acl::Permission;
 use crate::catalog::version;
-use crate::resp::Args;
+use crate::data::acl::Permission;
+use crate::net::resp::Args;
 
 use super::families::string::compares;
 use super::spec::Spec;

@@ -12,8 +12,8 @@
 //! something other than null. Timeouts, `CLIENT UNBLOCK`, `CLIENT LIST`, disconnects and pipelines need no support from
 //! the family.
 
-use crate::resp::{Args, Error, parse_double};
-use crate::value::ValueRef;
+use crate::data::value::ValueRef;
+use crate::net::resp::{Args, Error, parse_double};
 
 use super::context::Context;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 
+use crate::base::limits::{SCRIPT_ANALYSED_BYTES_MAX, SCRIPT_PROOFS_MAX};
+use crate::base::slot::slot_of;
 use crate::catalog::{Catalog, Undeclared};
-use crate::limits::{SCRIPT_ANALYSED_BYTES_MAX, SCRIPT_PROOFS_MAX};
-use crate::lua::{self, CallSite};
-use crate::resp::{Args, parse_int};
-use crate::slot::slot_of;
+use crate::command::lua::{self, CallSite};
+use crate::net::resp::{Args, parse_int};
 
 use super::families::script::limits;
 use super::families::script::scripts::Sha;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::acl::User;
+use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::{Catalog, Change};
-use crate::keyspace::{
+use crate::data::acl::User;
+use crate::data::keyspace::{
     ChangeSink, Database, EntryMut, EntryRef, Keyspace, PREFETCH_BATCH, StringMut, ValueMut,
     WriteHandle,
 };
-use crate::resp::{Args, Error};
-use crate::slot::{shard_of, slot_of};
-use crate::value::{StringRef, Structure, Value};
+use crate::data::value::{StringRef, Structure, Value};
+use crate::net::resp::{Args, Error};
 
 /// A deterministic random generator. For a mutation it is seeded from the log entry and the position in it, so every
 /// replica gets the same numbers. Reads share one generator per shard.
@@ -68,7 +68,7 @@ pub struct Context<'c> {
     pub resp3: bool,
     /// Whether memory was full when the command was admitted. If so, a script's calls may not use more.
     pub is_memory_full: bool,
-    /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::legacy`]).
+    /// Whether release 1d47c92 logged the command: it must replay to its old result ([`crate::base::legacy`]).
     pub is_legacy: bool,
     /// Whether this node received the command from its client. Only that node sends messages to other nodes.
     pub is_origin: bool,

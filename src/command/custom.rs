@@ -8,12 +8,12 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::LazyLock;
 
-use crate::acl::IDS_MAX;
+use crate::base::sync::Mutex;
 use crate::catalog::version;
-use crate::lua::Server;
-use crate::resp::{Args, Error, Protocol, Reply};
-use crate::sync::Mutex;
-use crate::value::{Custom, CustomType};
+use crate::command::lua::Server;
+use crate::data::acl::IDS_MAX;
+use crate::data::value::{Custom, CustomType};
+use crate::net::resp::{Args, Error, Protocol, Reply};
 
 use super::context::{Context, Rng};
 use super::families::keys::{RESTORE_IDS, write_restore};

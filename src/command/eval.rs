@@ -9,10 +9,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::base::key_version::Version;
 use crate::catalog::{Catalog, Undeclared, version};
-use crate::lua::{self, Input};
-use crate::resp::{Args, Error, Protocol, Reply, parse_int};
-use crate::version::Version;
+use crate::command::lua::{self, Input};
+use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::context::Context;
 use super::custom;

@@ -4,8 +4,8 @@
 
 use std::sync::LazyLock;
 
-use crate::limits::EVENTUAL_REQUEST_BYTES_MAX;
-use crate::resp::{Args, Error, parse_int};
+use crate::base::limits::EVENTUAL_REQUEST_BYTES_MAX;
+use crate::net::resp::{Args, Error, parse_int};
 
 use super::families::string::unbounded_increment;
 use super::spec::{Group, Keys, Spec};

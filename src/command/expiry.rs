@@ -1,8 +1,8 @@
 //! Parses time arguments: `EX`, `PXAT`, `EXPIRE` and the like.
 
+use crate::base::limits::EXPIRY_MS_MAX;
 use crate::catalog::version;
-use crate::limits::EXPIRY_MS_MAX;
-use crate::resp::{Error, parse_int};
+use crate::net::resp::{Error, parse_int};
 
 use super::context::Context;
 

@@ -1,10 +1,10 @@
 //! The internal commands that split a group: they transfer slots, drop unowned keys, measure slot sizes and mirror the
 //! shared catalog. Numeric arguments are decimal.
 
+use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Change, version};
-use crate::keyspace::OrderSlice;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::slot::{SlotRange, slot_of};
+use crate::data::keyspace::OrderSlice;
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Keys, Outcome, Route, Spec};

@@ -3,7 +3,7 @@
 //! A command does nothing if the catalog has moved on, so a leader may propose it from an outdated view, or twice.
 
 use crate::catalog::{Catalog, Change, Handover, version};
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
 use super::group_split::{ON_CATALOG, number};

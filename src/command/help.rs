@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use crate::resp::Reply;
+use crate::net::resp::Reply;
 
 use super::spec::Spec;
 use super::syntax::usage;

@@ -3,9 +3,9 @@
 //! The replies depend only on the arguments. Unlike Redis, they omit a command's change history and the notes on key
 //! specifications.
 
+use crate::base::glob;
 use crate::catalog::version;
-use crate::glob;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
 use super::help::help;

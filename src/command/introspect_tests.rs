@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::golden::grammar::request;
-use crate::resp::{Protocol, encode};
+use crate::net::resp::{Protocol, encode};
 
 fn bytes(line: &str, protocol: Protocol) -> String {
     let reply = request(line, |args| command(args).unwrap_or_else(Reply::from));

@@ -3,9 +3,9 @@
 //! The database sees look-ups but only counts the misses. So, if the class is enabled, the keys that a
 //! command may read are checked before it runs.
 
-use crate::keyspace::Event;
-use crate::resp::Args;
-use crate::value::Text;
+use crate::data::keyspace::Event;
+use crate::data::value::Text;
+use crate::net::resp::Args;
 
 use super::access::Access;
 use super::context::Context;

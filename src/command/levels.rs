@@ -1,7 +1,7 @@
 //! Parses durability and consistency levels for `WITH`, `CLIENT CONSISTENCY` and `CLIENT DURABILITY`.
 
-use crate::config::{Consistency, Durability};
-use crate::resp::{Args, Error};
+use crate::base::config::{Consistency, Durability};
+use crate::net::resp::{Args, Error};
 
 use super::families::connection::session;
 use super::families::scripting::CACHE_SCRIPT;

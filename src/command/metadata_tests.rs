@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::golden::redis::Redis;
 use super::{command, public, resolve};
 use crate::command::golden::grammar::request;
-use crate::resp::{Protocol, Reply, encode};
+use crate::net::resp::{Protocol, Reply, encode};
 
 /// A normalized reply, built from a `Reply` or from RESP3 text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

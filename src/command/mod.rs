@@ -39,6 +39,7 @@ mod help;
 mod introspect;
 mod key_misses;
 mod levels;
+pub mod lua;
 #[cfg(test)]
 mod metadata_tests;
 mod missing;
@@ -57,6 +58,7 @@ mod script_calls;
 mod script_cost;
 mod script_data;
 pub mod secret;
+pub mod session;
 mod side_effects;
 mod spec;
 mod split;

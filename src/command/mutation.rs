@@ -16,7 +16,7 @@
 use std::borrow::Cow;
 
 use crate::catalog::version;
-use crate::resp::{Args, OwnedArgs, Span};
+use crate::net::resp::{Args, OwnedArgs, Span};
 
 /// The slot value of a command with keys in several slots, or with no key.
 pub const MANY: u16 = u16::MAX;

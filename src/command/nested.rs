@@ -4,11 +4,11 @@
 //! into one keyspace while it runs, and moved back afterwards. A command that determines keys at run time finds them
 //! itself ([`Context::entry_anywhere`], [`Context::on_shard_of`]).
 
+use crate::base::slot::{shard_of, slot_of};
 use crate::catalog::version;
-use crate::keyspace::Lent;
-use crate::resp::{Args, Reply, parse_int};
-use crate::slot::{shard_of, slot_of};
-use crate::value::{DIGEST_BYTES, Digest};
+use crate::data::keyspace::Lent;
+use crate::data::value::{DIGEST_BYTES, Digest};
+use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::{Context, Rng};
 use super::families::keys::cursor_shard;

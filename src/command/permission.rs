@@ -5,8 +5,8 @@
 
 use std::sync::LazyLock;
 
-use crate::acl::{IDS_MAX, Permission, Selector, User};
-use crate::resp::{Args, Error};
+use crate::data::acl::{IDS_MAX, Permission, Selector, User};
+use crate::net::resp::{Args, Error};
 
 use super::access::Access;
 use super::spec::{Flags, KeyScope, Spec};

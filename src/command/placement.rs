@@ -1,8 +1,8 @@
 //! Which group of a partitioned cluster runs a command.
 
+use crate::base::slot::{Placement, slot_of};
 use crate::catalog::Change;
-use crate::resp::{Args, Error};
-use crate::slot::{Placement, slot_of};
+use crate::net::resp::{Args, Error};
 
 use super::families::scripting::CACHE_SCRIPT;
 use super::group_split::is_partitioning_command;
@@ -79,7 +79,7 @@ pub fn placement_error(placement: Placement) -> Error {
 mod tests {
     use super::*;
     use crate::command::resolve;
-    use crate::resp::OwnedArgs;
+    use crate::net::resp::OwnedArgs;
 
     #[test]
     fn commands_are_placed_by_their_keys() {

@@ -19,11 +19,11 @@
 //!
 //! Not done here: `PUBLISH`, which changes nothing.
 
-use crate::keyspace::{Change, EntryRef, Event, Propagated};
-use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{FUNCTIONS_VERSION, RdbFormat, Receiver, seal, unseal};
-use crate::resp::{Args, Reply, parse_int};
-use crate::value::{Hash, SortedSet, Stream, ValueRef};
+use crate::base::limits::EXPIRY_MS_MAX;
+use crate::data::keyspace::{Change, EntryRef, Event, Propagated};
+use crate::data::rdb::{FUNCTIONS_VERSION, RdbFormat, Receiver, seal, unseal};
+use crate::data::value::{Hash, SortedSet, Stream, ValueRef};
+use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::Context;
 use super::families::keys::dump_payload_as;

@@ -7,7 +7,7 @@ use super::missing::{FEATURES, MISSING};
 use super::syntax::usage;
 use super::table::SENDABLE;
 use super::{Route, Spec, custom, refused_by_eventual};
-use crate::config::reference_tests::expect_page;
+use crate::base::config::reference_tests::expect_page;
 
 const INTRODUCTION: &str = "\
 # Commands

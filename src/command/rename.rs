@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, MutexGuard};
 
-use crate::sync::Mutex;
+use crate::base::sync::Mutex;
 
 use super::missing::missing;
 use super::spec::Spec;

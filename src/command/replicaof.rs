@@ -14,8 +14,8 @@
 //! Keys do not expire here while replicating: the source sends the deletion, and may just have extended the TTL.
 
 use crate::catalog::{Change, Dropped, Phase, SourcePosition, version};
-use crate::keyspace::Keyspace;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::data::keyspace::Keyspace;
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::context::Context;
 use super::eventual::is_db_independent;

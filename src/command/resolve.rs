@@ -1,6 +1,6 @@
 //! Resolves a request to its command or subcommand, and checks the arity.
 
-use crate::resp::{Args, Error};
+use crate::net::resp::{Args, Error};
 
 use super::missing::missing;
 use super::secret;

@@ -3,10 +3,10 @@
 //! Reads, applied entries, commands in transactions and scripts, and each shard's part of a multi-shard command all
 //! pass through it. After each command it reports the changes to the listener.
 
-use crate::acl::User;
-use crate::keyspace::{Change, Events};
-use crate::metrics::Timing;
-use crate::resp::{Args, Error, Reply};
+use crate::base::metrics::Timing;
+use crate::data::acl::User;
+use crate::data::keyspace::{Change, Events};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
 use super::families::pubsub::Fanout;
@@ -24,7 +24,7 @@ pub type ChangeOrigin = (u64, usize);
 
 /// Observes the effects of commands. By default it ignores everything.
 pub trait Listener {
-    /// The events to record; see `keyspace/change_sink.rs`. Called before each command, so it must be cheap.
+    /// The events to record; see `data/keyspace/change_sink.rs`. Called before each command, so it must be cheap.
     #[inline]
     fn wanted_events(&self) -> Events {
         Events::NONE

@@ -2,12 +2,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use crate::acl::{Permission, User};
+use crate::base::limits::DATABASES;
+use crate::base::slot::{Placement, slot_of};
 use crate::catalog::{Catalog, Undeclared, version};
-use crate::limits::DATABASES;
-use crate::lua::Server;
-use crate::resp::{Args, Error, Protocol, Reply, parse_int};
-use crate::slot::{Placement, slot_of};
+use crate::command::lua::Server;
+use crate::data::acl::{Permission, User};
+use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 
 use super::context::Context;
 use super::eventual::refused_by_eventual;

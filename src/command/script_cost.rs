@@ -3,9 +3,9 @@
 //! Only commands that can be slow yet have a small reply are charged. The estimates depend only on logical sizes, so
 //! they are equal on all replicas. They are part of the engine version: see `lua/version.rs`.
 
-use crate::keyspace::Database;
-use crate::resp::{Args, Reply, parse_int};
-use crate::value::ValueRef;
+use crate::data::keyspace::Database;
+use crate::data::value::ValueRef;
+use crate::net::resp::{Args, Reply, parse_int};
 
 use super::context::Context;
 use super::spec::Spec;

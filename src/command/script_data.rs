@@ -4,9 +4,9 @@
 //! and with whether it has loaded a checkpoint. The estimates decide the results of log entries from cluster
 //! version 3 on: changing them needs a new version.
 
-use crate::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
-use crate::resp::{Args, Error, Reply};
-use crate::value::ValueRef;
+use crate::base::limits::{SCRIPT_ELEMENT_BYTES, SCRIPT_KEY_BYTES, SCRIPT_UNMEASURED_BYTES};
+use crate::data::value::ValueRef;
+use crate::net::resp::{Args, Error, Reply};
 
 use super::script_cost::Sizes;
 use super::spec::{Flags, Route, Spec};

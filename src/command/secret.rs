@@ -1,7 +1,7 @@
 //! Redacts secret arguments for the slow log and for error messages.
 
-use crate::config;
-use crate::resp::Args;
+use crate::base::config;
+use crate::net::resp::Args;
 
 /// The placeholder for a secret, as in Redis.
 pub const REDACTED: &[u8] = b"(redacted)";

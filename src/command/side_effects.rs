@@ -1,6 +1,6 @@
 //! Optional side effects of a command, collected on demand: key misses, and propagation to Redis replicas.
 
-use crate::resp::{Args, Reply};
+use crate::net::resp::{Args, Reply};
 
 use super::context::Context;
 use super::key_misses::KeyMisses;

@@ -1,7 +1,7 @@
 //! Command metadata: the entries of the command table.
 
 use crate::catalog::version;
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::blocking::BlockingSpec;
 use super::context::Context;
@@ -352,14 +352,20 @@ impl Spec {
                 if first != 0 && first < args.len() {
                     each(first);
                 }
-                let count = args.at(at).and_then(crate::resp::parse_int).unwrap_or(0);
+                let count = args
+                    .at(at)
+                    .and_then(crate::net::resp::parse_int)
+                    .unwrap_or(0);
                 let end = (at + 1)
                     .saturating_add(count.max(0) as usize)
                     .min(args.len());
                 (at + 1..end).for_each(each);
             }
             Keys::CountedPairs => {
-                let count = args.at(1).and_then(crate::resp::parse_int).unwrap_or(0);
+                let count = args
+                    .at(1)
+                    .and_then(crate::net::resp::parse_int)
+                    .unwrap_or(0);
                 let keys = (2..args.len()).step_by(2);
                 keys.take(count.max(0) as usize).for_each(each);
             }

@@ -1,6 +1,6 @@
 //! Commands whose keys do not depend on each other, so that each shard can run its own part.
 
-use crate::resp::Args;
+use crate::net::resp::Args;
 
 use super::replicaof::is_replicaof_command;
 use super::spec::{Group, Route, Spec};

@@ -12,10 +12,10 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::base::limits::SCRIPT_CHANNEL_BYTES_MAX;
 use crate::catalog::Catalog;
-use crate::limits::SCRIPT_CHANNEL_BYTES_MAX;
-use crate::resp::Args;
-use crate::value::ImageReader;
+use crate::data::value::ImageReader;
+use crate::net::resp::Args;
 
 use super::spec::Spec;
 

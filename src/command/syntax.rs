@@ -20,7 +20,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::catalog::version;
-use crate::resp::Reply;
+use crate::net::resp::Reply;
 
 static LINES: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
     let lines = include_str!("syntax.txt").lines();

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use crate::acl::User;
+use crate::base::key_version::Version;
+use crate::base::legacy::FIXED_REPLY;
 use crate::catalog::{Catalog, version};
-use crate::legacy::FIXED_REPLY;
-use crate::resp::{Args, Error, Reply, Span};
-use crate::session::Watched;
-use crate::value::ImageReader;
-use crate::version::Version;
+use crate::command::session::Watched;
+use crate::data::acl::User;
+use crate::data::value::ImageReader;
+use crate::net::resp::{Args, Error, Reply, Span};
 
 use super::context::Context;
 use super::spec::{Category, Combine, Flags, Group, KeyScope, Keys, Outcome, Route, Spec};
@@ -174,9 +174,9 @@ fn visit_keys(
             _ => None,
         };
         if let Some((key, number)) = other
-            && let Some(number) = args.at(number).and_then(crate::resp::parse_int)
+            && let Some(number) = args.at(number).and_then(crate::net::resp::parse_int)
             && let Ok(other) = u8::try_from(number)
-            && (other as usize) < crate::limits::DATABASES
+            && (other as usize) < crate::base::limits::DATABASES
         {
             each(other, args.get(key));
         }

@@ -5,10 +5,10 @@
 
 use std::collections::HashSet;
 
-use crate::acl::{DEFAULT, RuleError, RuleOptions, User, join_selectors, without_databases};
+use crate::base::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::catalog::Change;
-use crate::limits::{USER_BYTES_MAX, USERS_MAX};
-use crate::resp::{Args, Error, Reply};
+use crate::data::acl::{DEFAULT, RuleError, RuleOptions, User, join_selectors, without_databases};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::context::Context;
 use super::spec::{Combine, Flags, Group, Handler, Keys, Outcome, Route, Spec};

@@ -4,12 +4,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::acl::is_name;
+use crate::base::config::{Config, Startup};
 use crate::command::golden::redis::Redis;
 use crate::command::user_names::LOCAL;
 use crate::command::user_settings::users_of_lines;
 use crate::command::user_show::{config_line, user_line};
-use crate::config::{Config, Startup};
+use crate::data::acl::is_name;
 
 /// Random bytes, biased towards those with a special meaning in rules or files.
 fn arbitrary(random: &mut StdRng) -> Vec<u8> {

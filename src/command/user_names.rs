@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-use crate::acl::{CommandSet, RuleError, RuleOptions, RuleTarget, User, Users};
 use crate::catalog::Catalog;
+use crate::data::acl::{CommandSet, RuleError, RuleOptions, RuleTarget, User, Users};
 
 use super::missing::missing;
 use super::spec::{Category, Spec};
@@ -107,8 +107,8 @@ fn names(name: &str) -> Result<RuleTarget, RuleError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::IDS_MAX;
     use crate::command::{by_full_name, table};
+    use crate::data::acl::IDS_MAX;
 
     #[test]
     fn names_resolve_to_commands_subcommands_and_categories() {

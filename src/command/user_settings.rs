@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::acl::{DEFAULT, Password, RuleOptions, User, Users, is_name};
+use crate::base::config::{Config, words};
 use crate::catalog::{Catalog, Change};
-use crate::config::{Config, words};
+use crate::data::acl::{DEFAULT, Password, RuleOptions, User, Users, is_name};
 
 use super::user_change::{read_file, read_user};
 use super::user_names::{LOCAL, users};

@@ -1,9 +1,9 @@
 //! Replies of the read-only `ACL` subcommands.
 
-use crate::acl::{Selector, User, Users};
-use crate::config::words;
-use crate::metrics::AclLogEntry;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::base::config::words;
+use crate::base::metrics::AclLogEntry;
+use crate::data::acl::{Selector, User, Users};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::permission::permits;
 use super::resolve::resolve;

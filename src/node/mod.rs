@@ -48,4 +48,4 @@ pub use raft_core::recover;
 pub use request::dispatch::Resolved;
 
 /// The path under which released versions name the type of `embed::Parts::layout`.
-pub use crate::layout::Layout;
+pub use crate::base::layout::Layout;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 
 /// Accepts proposals for the group.
 pub trait Proposer {

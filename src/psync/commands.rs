@@ -1,10 +1,10 @@
 //! `REPLCONF`, `SYNC` and `PSYNC` on the connection's core, and the replicas' lines in `INFO`.
 
+use crate::base::metrics::Fields;
 use crate::catalog::Catalog;
-use crate::metrics::Fields;
-use crate::rdb::Receiver;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
+use crate::command::session::{EVENTUAL_DATABASES_QUERY, Replication, Session};
+use crate::data::rdb::Receiver;
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::stream::{Replica, ReplicaView, StreamRequest};
 

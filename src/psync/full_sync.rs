@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use crate::backup_store::{Metadata, SLOTS_FIELD};
+use crate::base::clock;
+use crate::base::compat::REDIS_VERSION;
+use crate::base::error::Fatal;
+use crate::base::limits::RDB_PART_BYTES;
+use crate::base::slot::{SlotRange, slot_of};
 use crate::catalog::{Catalog, Phase, version_of_setting};
-use crate::checkpoint::{CheckpointScan, Store};
-use crate::clock;
 use crate::command::users;
-use crate::compat::REDIS_VERSION;
-use crate::error::Fatal;
-use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{FileWriter, RdbFormat, Receiver};
-use crate::slot::{SlotRange, slot_of};
-use crate::value::chunk::{ChunkReader, EntryImage, Record};
-use crate::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
+use crate::data::rdb::{FileWriter, RdbFormat, Receiver};
+use crate::data::value::chunk::{ChunkReader, EntryImage, Record};
+use crate::data::value::{ImageError, ImageReader, Value, ValueRef, string_of_image};
+use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
+use crate::storage::checkpoint::{CheckpointScan, Store};
 
 use super::pipe::PipeWriter;
 use super::{Losses, Replica};

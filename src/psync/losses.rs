@@ -1,7 +1,7 @@
 //! Counts the data omitted from a snapshot or command stream because the receiver cannot store it, for the log and
 //! `INFO`.
 
-use crate::rdb::Loss;
+use crate::data::rdb::Loss;
 
 /// Bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 128;

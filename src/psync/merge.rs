@@ -2,9 +2,9 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use crate::keyspace::Propagated;
-use crate::merge::{Batch, Merge};
-use crate::resp::{Args, Decoder, encode_command};
+use crate::base::merge::{Batch, Merge};
+use crate::data::keyspace::Propagated;
+use crate::net::resp::{Args, Decoder, encode_command};
 
 /// The encoded prefix of `HPEXPIREAT`. Redis before 7.4 does not know it, and aborts any `MULTI` that contains it.
 pub(super) const FIELD_EXPIRY: &[u8] = b"*6\r\n$10\r\nHPEXPIREAT\r\n";
@@ -234,7 +234,7 @@ mod tests {
     }
 
     const fn at(index: u64, position: u64) -> u64 {
-        crate::version::Version::new(index, position).0
+        crate::base::key_version::Version::new(index, position).0
     }
 
     /// One mutation as it appears in a stream that has database 0 selected.

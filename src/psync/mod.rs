@@ -14,7 +14,7 @@
 //! - A stream belongs to one run of one node. A replica that comes from another node gets a full sync.
 //! - A replica that exceeds `client-output-buffer-limit replica` is disconnected.
 //!
-//! Not done here: writing to the socket (`server/connection.rs`).
+//! Not done here: writing to the socket (`server/socket/connection.rs`).
 
 mod commands;
 mod full_sync;
@@ -29,8 +29,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::config::{Config, OutputLimit};
-use crate::rdb::Receiver;
+use crate::base::config::{Config, OutputLimit};
+use crate::data::rdb::Receiver;
 
 use losses::Losses;
 use merge::{Part, PartMerger, Piece};

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::{Arc, Condvar, MutexGuard};
 
-use crate::limits::RDB_BUFFER_BYTES_MAX;
-use crate::sync::{Mutex, unpoisoned};
+use crate::base::limits::RDB_BUFFER_BYTES_MAX;
+use crate::base::sync::{Mutex, unpoisoned};
 
 /// The reading end.
 pub struct Pipe(Arc<Shared>);

@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::config::Config;
 use crate::catalog::Catalog;
-use crate::checkpoint::Store;
-use crate::config::Config;
-use crate::rdb::Receiver;
-use crate::resp::Error;
+use crate::data::rdb::Receiver;
+use crate::net::resp::Error;
 use crate::rt::{self, mesh::Outbox};
 use crate::shard::Shard;
+use crate::storage::checkpoint::Store;
 
 use super::commands::{SyncKind, SyncRequest};
 use super::full_sync::{Destination, Snapshot, check_complete};

@@ -7,12 +7,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar};
 use std::time::Duration;
 
-use crate::clock;
-use crate::config::OutputLimit;
-use crate::limits::{BACKLOG_BLOCK_BYTES, BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS};
-use crate::rdb::{Loss, Receiver};
+use crate::base::clock;
+use crate::base::config::OutputLimit;
+use crate::base::limits::{
+    BACKLOG_BLOCK_BYTES, BACKLOG_SEND_BYTES, REPLICA_PING_MS, REPLICA_TIMEOUT_MS,
+};
+use crate::base::sync::{Mutex, unpoisoned};
+use crate::data::rdb::{Loss, Receiver};
 use crate::rt;
-use crate::sync::{Mutex, unpoisoned};
 
 use super::ReplicaConnection;
 use super::losses::Losses;

@@ -5,10 +5,12 @@
 
 use memchr::memmem;
 
-use crate::keyspace::Propagated;
-use crate::rdb::{Dialect, Loss, RdbFormat, Receiver, read_value, seal, version_of, write_value};
-use crate::resp::Token;
-use crate::value::EncodingLimits;
+use crate::data::keyspace::Propagated;
+use crate::data::rdb::{
+    Dialect, Loss, RdbFormat, Receiver, read_value, seal, version_of, write_value,
+};
+use crate::data::value::EncodingLimits;
+use crate::net::resp::Token;
 
 use super::merge::{FIELD_EXPIRY, put};
 

@@ -7,8 +7,8 @@ use futures::future::{LocalBoxFuture, ready};
 use futures::stream::LocalBoxStream;
 
 use super::lineage::Split;
-use crate::error::Unavailable;
-use crate::log::Position;
+use crate::base::error::Unavailable;
+use crate::storage::log::Position;
 
 /// A checkpoint's content on its way between nodes: opaque chunks, in order.
 pub type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;

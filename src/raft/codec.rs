@@ -19,7 +19,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::lineage::{Destination, EPOCH_MAX};
 use super::types::{LeaderId, Membership, Node, StoredMembership, Vote};
-use crate::log::Position;
+use crate::storage::log::Position;
 
 const VERSION: u8 = 2;
 

@@ -16,7 +16,7 @@ use super::runtime::Glommio;
 use super::store::LogStore;
 use super::tests::{MemoryLog, MemoryVotes, TestApplier};
 use super::types::Types;
-use crate::log::{Backend, Log, Options};
+use crate::storage::log::{Backend, Log, Options};
 
 /// A resource that must outlive a store's test, such as a temporary directory.
 pub type Guard = Box<dyn Any + Send + Sync>;
@@ -79,8 +79,9 @@ async fn on_disk(backend: Backend) -> TestStores {
         segment_bytes: 1 << 20,
         ..Options::default()
     };
-    let (log, _recovery) = crate::log::open(directory.path(), backend, options, &mut |_| {})
-        .expect("an empty directory opens");
+    let (log, _recovery) =
+        crate::storage::log::open(directory.path(), backend, options, &mut |_| {})
+            .expect("an empty directory opens");
     (Box::new(directory), log, MemoryVotes::new())
 }
 

@@ -10,8 +10,8 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::limits::{APPLY_READ_BYTES, PROPOSAL_PART_BYTES};
-use crate::log::{Log, Position, Record};
+use crate::base::limits::{APPLY_READ_BYTES, PROPOSAL_PART_BYTES};
+use crate::storage::log::{Log, Position, Record};
 
 use super::applier::{CheckpointMeta, VoteStore};
 use super::codec;

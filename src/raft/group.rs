@@ -32,9 +32,9 @@ use openraft::errors::Fatal as RaftFatal;
 use super::applier::{Applier, CheckpointMeta};
 use super::machine::Machine;
 pub use super::member::Member;
-use crate::error::Unavailable;
-use crate::limits::PROPOSAL_PART_BYTES;
-use crate::log::Log;
+use crate::base::error::Unavailable;
+use crate::base::limits::PROPOSAL_PART_BYTES;
+use crate::storage::log::Log;
 
 use super::pending_io::PendingIo;
 use super::proposals::Proposals;

@@ -17,7 +17,7 @@ use super::lineage::Split;
 use super::proposals::Proposals;
 use super::runtime::JoinError;
 use super::types::{Entry, LeaderId, LogId, Node, PayloadPart, StoredMembership, Types};
-use crate::log::Position;
+use crate::storage::log::Position;
 
 type Meta = SnapshotMeta<LeaderId, u64, Node>;
 type Checkpoint = Snapshot<LeaderId, u64, Node, Chunks>;

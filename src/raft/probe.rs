@@ -8,8 +8,8 @@ use openraft::raft::VoteRequest;
 
 use super::types::{self, LogId, Types, Vote};
 use super::{codec, epoch_of, group_of};
-use crate::log::{Position, Record};
 use crate::rt::sim::{self, Bug};
+use crate::storage::log::{Position, Record};
 
 /// A guarantee that the current node is about to give to a peer or client.
 #[derive(Debug, Clone, Copy)]

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::applier::Applier;
 use super::types::LogId;
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 
 /// Shared by the group's handle, its log store, its state machine and every proposal in flight.
 pub(super) struct Proposals {

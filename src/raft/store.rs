@@ -24,8 +24,8 @@ use super::pending_io::PendingIo;
 use super::proposals::Proposals;
 use super::runtime;
 use super::types::{self, Entry, LogId, Types, Vote};
-use crate::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
-use crate::log::{Log, Record};
+use crate::base::limits::{APPLY_READ_BYTES, REPLICATE_BYTES_MAX};
+use crate::storage::log::{Log, Record};
 
 /// The log as openraft sees it. Clones share it.
 #[derive(Clone)]
@@ -334,9 +334,9 @@ mod tests {
     use openraft::storage::RaftLogStorageExt;
 
     use super::*;
-    use crate::log::Position;
     use crate::raft::runtime::Glommio;
     use crate::raft::tests::{MemoryLog, MemoryVotes, TestApplier};
+    use crate::storage::log::Position;
 
     fn entry(index: u64) -> Entry {
         let position = Position {

@@ -18,8 +18,8 @@ use super::codec;
 use super::member::Member;
 use super::proposals::Proposals;
 use super::runtime::Glommio;
-use crate::error::Unavailable;
-use crate::log::{Position, Record};
+use crate::base::error::Unavailable;
+use crate::storage::log::{Position, Record};
 
 pub(super) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(super) type LogId = openraft::LogId<LeaderId>;

@@ -30,7 +30,7 @@ use openraft::storage::SnapshotMeta;
 
 use super::codec::{self, Fields};
 use super::types::{self, Entry, LeaderId, LogId, Node, Types, Vote};
-use crate::log::{Position, Record};
+use crate::storage::log::{Position, Record};
 
 /// The metadata that identifies a checkpoint between nodes.
 pub(super) type Meta = SnapshotMeta<LeaderId, u64, Node>;

@@ -17,8 +17,8 @@ use std::time::Duration;
 use futures::channel::oneshot;
 
 use super::file::{self, AlignedBuffer};
-use crate::clock::moving_average;
-use crate::limits::INLINE_SYNC_US_MAX;
+use crate::base::clock::moving_average;
+use crate::base::limits::INLINE_SYNC_US_MAX;
 
 type WriteResult = (io::Result<usize>, AlignedBuffer);
 

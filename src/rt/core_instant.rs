@@ -2,7 +2,7 @@
 //!
 //! After a long command, or after being descheduled, a core finds all its timers due before it has read the messages
 //! that arrived meanwhile. Failure detectors would then wrongly time out their peers. This clock prevents that: it
-//! excludes the time for which a timer was overdue beyond [`CORE_STALL_MS`](crate::limits::CORE_STALL_MS).
+//! excludes the time for which a timer was overdue beyond [`CORE_STALL_MS`](crate::base::limits::CORE_STALL_MS).
 //!
 //! The clock never runs faster than real time, so it is safe for leases that this node grants. Do not use it for leases
 //! that other nodes have granted.

@@ -13,7 +13,7 @@ use std::thread::{self, Thread};
 use async_task::{Runnable, Task};
 
 use super::timer;
-use crate::sync::Mutex;
+use crate::base::sync::Mutex;
 
 /// The executor state through which other threads wake tasks.
 struct Remote {

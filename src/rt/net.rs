@@ -17,7 +17,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use super::driver::{Action, Op};
 use super::ring::Ring;
 use super::socket;
-use crate::limits::{LOOKUPS_MAX, PEER_BACKLOG};
+use crate::base::limits::{LOOKUPS_MAX, PEER_BACKLOG};
 
 /// A TCP connection, shared by its clones. It is closed once all clones are dropped and all operations have completed.
 #[derive(Clone)]

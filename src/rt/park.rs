@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-use crate::sync::Mutex;
+use crate::base::sync::Mutex;
 
 /// An eventfd through which other threads wake a core.
 #[derive(Clone)]

@@ -111,8 +111,8 @@ mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     use super::*;
+    use crate::base::sync::block_on;
     use crate::rt::yield_now;
-    use crate::sync::block_on;
 
     #[test]
     fn a_synchronous_loop_lets_other_code_run_and_keeps_its_state() {

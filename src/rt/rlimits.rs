@@ -1,6 +1,6 @@
 //! The resource limits of the process.
 
-use crate::limits::DescriptorBudget;
+use crate::base::limits::DescriptorBudget;
 
 /// Raises the soft limits of open files and locked memory to the hard ones, because shell defaults are low.
 pub fn raise_soft_limits() {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use glommio::timer::Timer;
 
 use super::ring::Ring;
-use crate::limits::CORE_STALL_MS;
+use crate::base::limits::CORE_STALL_MS;
 
 /// Pending timers, keyed by deadline and a sequence number that breaks ties.
 #[derive(Default)]

@@ -1,48 +1,8 @@
-//! RESP client connections, and the process' integration with its service manager (`service.rs`).
-//!
-//! A connection (`connection.rs`) consists of a socket with its buffers (`transport.rs`) and a request decoder
-//! (`requests.rs`). A core's connections (`connections.rs`) are opened in `accepting.rs`, some through other threads
-//! (`handoff.rs`), served in `traffic.rs` and `waiting.rs`, and closed in `closing.rs`.
-//!
-//! Invariants
-//! - Requests are decoded in the buffer that the kernel wrote them to. Only an incomplete request, or the input of a
-//!   connection that has to wait, is copied.
-//! - A connection has at most one send in flight; replies written meanwhile go out with the next.
-//! - Receiving pauses while a connection's requests wait for the node. It continues if they wait because the client
-//!   does not read its replies, since a client may write everything before it reads. Past `client-query-buffer-limit`
-//!   the connection is closed.
-//! - `maxmemory-clients` bounds the memory of all connections; above it, the largest is evicted.
-//! - An iteration runs commands for a millisecond or two; later requests queue for the next.
-//! - A client soon notices that it was closed: by a reset, or by the last reply and EOF, which it can read even if it
-//!   is still sending.
-//! - A table entry is reused only after all kernel operations of the old connection have completed.
-//!
-//! Not done here: the TLS protocol (`tls/`), and HTTP, which uses in-process calls (`embed`).
+//! A running node: its socket and in-process clients, and the startup of its cores and threads.
 
-mod accepting;
-mod closing;
-mod connection;
-mod connections;
-mod events;
-mod front;
-mod handoff;
-mod input;
-mod limits;
-mod listener;
-mod listening;
-mod requests;
-mod service;
-mod shared;
-mod traffic;
-mod transport;
-mod waiting;
+pub(crate) mod assembly;
+pub(crate) mod inprocess;
+pub mod socket;
 
-pub use connections::Connections;
-pub use events::{ConnectionEvent, ConnectionEvents};
-pub use handoff::HandoffQueue;
-pub use limits::Limits;
-pub use listener::Listener;
-pub use listening::Listening;
-pub(crate) use listening::resolve_bind;
-pub use service::Service;
-pub use shared::SharedClients;
+// Released paths.
+pub use socket::{Listening, Service};

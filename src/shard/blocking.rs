@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::clock;
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::key_version::Version;
+use crate::base::metrics::Timing;
 use crate::command::{Context, Group, Rng, Route, mutation, replica_refusal};
-use crate::config::Durability;
-use crate::keyspace::Keyspace;
-use crate::metrics::Timing;
-use crate::resp::{Args, Reply, encode_error};
-use crate::value::Stream;
-use crate::version::Version;
+use crate::data::keyspace::Keyspace;
+use crate::data::value::Stream;
+use crate::net::resp::{Args, Reply, encode_error};
 
 use super::delivery::{BatchOrigin, Caller, CommandId, WaiterId};
 use super::execute::{Command, ExecResources, Host, finish_command};

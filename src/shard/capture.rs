@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::{ChunkSink, PutError};
-use crate::keyspace::Slice;
-use crate::limits::CAPTURE_EARLY_BYTES;
-use crate::slot::slots_of;
-use crate::value::chunk::{self, InheritedRange};
-use crate::version::Version;
+use crate::base::key_version::Version;
+use crate::base::limits::CAPTURE_EARLY_BYTES;
+use crate::base::slot::slots_of;
+use crate::data::keyspace::Slice;
+use crate::data::value::chunk::{self, InheritedRange};
+use crate::storage::checkpoint::{ChunkSink, PutError};
 
 use super::delivery::Delivery;
 use super::worker::Shard;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::base::limits::DATABASES;
 use crate::catalog::Catalog;
-use crate::limits::DATABASES;
-use crate::resp::{Args, Reply};
-use crate::value::chunk::{ChunkReader, Record};
+use crate::data::value::chunk::{ChunkReader, Record};
+use crate::net::resp::{Args, Reply};
 
 use super::execute::Host;
 use super::unowned::DropProgress;

@@ -1,13 +1,13 @@
 //! Cross-shard commands: either keys are lent to a coordinator and returned, or every shard runs its part.
 
+use crate::base::limits::CROSS_SHARD_KEY_NS;
+use crate::base::slot::{ShardSet, shard_of, slot_of};
 use crate::command::group_split::DROPPED;
 use crate::command::{
     CATALOG, Combine, KeyScope, Rng, Route, combined, each_db_key, mutation, run_owned,
 };
-use crate::keyspace::{Keyspace, Lent};
-use crate::limits::CROSS_SHARD_KEY_NS;
-use crate::resp::{Args, Reply};
-use crate::slot::{ShardSet, shard_of, slot_of};
+use crate::data::keyspace::{Keyspace, Lent};
+use crate::net::resp::{Args, Reply};
 
 use super::execute::{CallerListener, Command, ExecResources, Host, finish_command};
 use super::gathered::runs_anywhere;
@@ -175,7 +175,10 @@ impl Shard {
         host: &mut impl Host,
     ) -> Step {
         let cursor_shard = |args: Args<'_>| {
-            let cursor = args.at(1).and_then(crate::resp::parse_int).unwrap_or(0);
+            let cursor = args
+                .at(1)
+                .and_then(crate::net::resp::parse_int)
+                .unwrap_or(0);
             crate::command::cursor_shard(cursor as u64, self.shards)
         };
         if combine == Combine::Cursor {

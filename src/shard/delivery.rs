@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::checkpoint::{ChunkSink, SnapshotReader};
+use crate::base::limits::CORES_MAX;
 use crate::command::{EXEC, Group, Spec, VERSION};
-use crate::keyspace::OrderSlice;
-use crate::limits::CORES_MAX;
-use crate::resp::{Args, Protocol};
+use crate::data::keyspace::OrderSlice;
+use crate::net::resp::{Args, Protocol};
+use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 
 use super::plan::{Plan, Routing};
 

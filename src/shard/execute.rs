@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::acl::User;
+use crate::base::key_version::Version;
+use crate::base::metrics::Timing;
+use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::command::mutation::Trailer;
 use crate::command::{
     CATALOG, ChangeOrigin, Context, Denied, Fanout, Listener, Rng, Spec, mutation, run,
     user_or_deny_all,
 };
-use crate::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
-use crate::metrics::Timing;
-use crate::resp::{Args, Protocol, Reply, encode, encode_bulk};
-use crate::slot::SlotRange;
-use crate::value::Digest;
-use crate::version::Version;
+use crate::data::acl::User;
+use crate::data::keyspace::{Change, ChangeSink, Events, Keyspace, OrderSlice};
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Protocol, Reply, encode, encode_bulk};
 
 use super::delivery::{BatchOrigin, Caller, Delivery, Part, WaiterId};
 use super::loan::{LoanId, ShardMessage};
@@ -220,7 +220,7 @@ impl<'d> Command<'d> {
             local,
             id: (delivery.id, ordinal),
             now_ms: delivery.now_ms,
-            is_legacy: crate::legacy::raft::is_entry(&delivery.payload),
+            is_legacy: crate::base::legacy::raft::is_entry(&delivery.payload),
             seed: delivery.seed ^ u64::from(writes) << 32,
             version: Version::new(delivery.index, writes.into()).0,
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::catalog::Catalog;
 use crate::command::{EXEC, Group, Spec, is_replicaof_command};
-use crate::keyspace::Keyspace;
+use crate::data::keyspace::Keyspace;
 
 use super::execute::{Command, Host};
 use super::loan::{Loan, LoanId, ShardMessage};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::catalog::Catalog;
-use crate::keyspace::{Keyspace, Lent};
-use crate::resp::Reply;
+use crate::data::keyspace::{Keyspace, Lent};
+use crate::net::resp::Reply;
 
 use super::delivery::CommandId;
 use super::pieces::Results;

@@ -4,10 +4,10 @@
 //! again at the command's log position. A command whose slot has moved changes nothing, and is returned to its client's
 //! node, which forwards it.
 
+use crate::base::config::Durability;
+use crate::base::slot::{Placement, SlotRange, slot_of};
 use crate::command::{mutation, placement, placement_error};
-use crate::config::Durability;
-use crate::resp::encode_error;
-use crate::slot::{Placement, SlotRange, slot_of};
+use crate::net::resp::encode_error;
 
 use super::blocking::level_of;
 use super::delivery::{Caller, INTERNAL_CLIENT};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use crate::base::metrics::Timing;
 use crate::command::{Rng, Split, by_id, mutation, queued_command, run, run_queued};
-use crate::metrics::Timing;
-use crate::resp::{Args, Reply, encode, encode_array_header};
+use crate::net::resp::{Args, Reply, encode, encode_array_header};
 
 use super::delivery::Delivery;
 use super::execute::{CallerListener, Command, ExecResources, Host};

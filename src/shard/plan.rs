@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
+use crate::base::layout::Layout;
+use crate::base::slot::{SLOTS, ShardSet, shard_of, slot_of};
 use crate::command::{
     KeyScope, ScriptName, Spec, Split, by_id, each_db_key_without_catalog, mutation, queued_command,
 };
-use crate::layout::Layout;
-use crate::resp::{Args, Span};
-use crate::slot::{SLOTS, ShardSet, shard_of, slot_of};
+use crate::net::resp::{Args, Span};
 
 use super::delivery::BatchOrigin;
 

@@ -1,12 +1,12 @@
 //! Wraps a command's host to buffer the reply and record the keys that may unblock a waiter.
 
-use crate::acl::User;
+use crate::base::metrics::Timing;
+use crate::base::slot::SlotRange;
 use crate::command::{ChangeOrigin, Denied, Fanout, Group, Listener, Spec};
-use crate::keyspace::{Change, Event, Events, OrderSlice};
-use crate::metrics::Timing;
-use crate::resp::{Args, Reply};
-use crate::slot::SlotRange;
-use crate::value::Digest;
+use crate::data::acl::User;
+use crate::data::keyspace::{Change, Event, Events, OrderSlice};
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Reply};
 
 use super::delivery::{Caller, WaiterId};
 use super::execute::Host;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::checkpoint::{SnapshotPart, SnapshotReader};
+use crate::storage::checkpoint::{SnapshotPart, SnapshotReader};
 
 use super::execute::Host;
 use super::unowned::DropProgress;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam::utils::CachePadded;
 
-use crate::slot::ShardSet;
+use crate::base::slot::ShardSet;
 
 use super::delivery::Delivery;
 use super::plan::Routing;

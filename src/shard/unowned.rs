@@ -10,9 +10,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::keyspace::DropCursor;
-use crate::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_SHARE, DROP_STEP_KEYS};
-use crate::slot::SlotRange;
+use crate::base::limits::{DROP_CATCH_UP_US_MAX, DROP_KEY_NS, DROP_SHARE, DROP_STEP_KEYS};
+use crate::base::slot::SlotRange;
+use crate::data::keyspace::DropCursor;
 
 use super::execute::Host;
 use super::worker::Shard;

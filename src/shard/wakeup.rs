@@ -1,10 +1,10 @@
 //! Wakes blocked clients, and ends their waits on timeout, disconnect or `CLIENT UNBLOCK`.
 
-use crate::acl::User;
-use crate::clock;
+use crate::base::clock;
+use crate::base::slot::{shard_of, slot_of};
 use crate::command::{mutation, permits};
-use crate::resp::{Error, Reply, encode};
-use crate::slot::{shard_of, slot_of};
+use crate::data::acl::User;
+use crate::net::resp::{Error, Reply, encode};
 
 use super::delivery::{CommandId, WaiterId};
 use super::execute::Host;

@@ -11,21 +11,21 @@ use foldhash::HashMap;
 use foldhash::fast::RandomState;
 use hashbrown::HashSet;
 
+use crate::base::clock;
+use crate::base::config::EvictionOrder;
+use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
-use crate::clock;
 use crate::command::group_split::DROPPED;
 use crate::command::{
     Confinement, Context, KeyScope, Rng, Spec, by_id, custom, each_db_key, is_refused_by_replica,
     mutation,
 };
-use crate::config::EvictionOrder;
-use crate::keyspace::{
+use crate::data::keyspace::{
     AccessTracking, ChangeSink, Compaction, EvictionPool, Keyspace, OrderSlice, PREFETCH_BATCH,
     Propagated, Victims,
 };
-use crate::resp::{Reply, Span};
+use crate::net::resp::{Reply, Span};
 use crate::rt::allocator;
-use crate::slot::SlotRange;
 
 use super::capture::Capture;
 use super::delivery::{BatchOrigin, Caller, Delivery};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::base::layout::Layout;
+use crate::base::slot::{Placement, shard_of};
 use crate::command::{Split, mutation};
-use crate::keyspace::PREFETCH_BATCH;
-use crate::layout::Layout;
-use crate::slot::{Placement, shard_of};
+use crate::data::keyspace::PREFETCH_BATCH;
 
 use super::delivery::{Caller, Delivery, Part};
 use super::execute::{Command, Host};

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use crate::resp::{Args, Decoded, Decoder};
+use crate::net::resp::{Args, Decoded, Decoder};
 
 use super::records::{InputRecord, RecordVisitor};
 

@@ -6,8 +6,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Command};
 
-use crate::resp_client::{Endpoint, Url};
-use crate::tls::{self, ClientIdentity};
+use crate::net::resp_client::{Endpoint, Url};
+use crate::net::tls::{self, ClientIdentity};
 
 use super::options::{PASSWORD_ENV, SOURCE_PASSWORD_ENV, SOURCE_PREFIX};
 
@@ -198,7 +198,7 @@ fn option_name(arg: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::words::split;
+    use crate::base::config::words::split;
     use crate::tools::{TOOLS, Tool};
 
     fn read(line: &str) -> Result<Option<Arguments>, String> {

@@ -2,10 +2,10 @@
 
 use clap::Command;
 
-use crate::backup_store::{Location, Metadata, WRITE_FAILED};
 use crate::catalog::{Catalog, version_of_setting};
-use crate::rdb::AUX_VERSION;
-use crate::resp_client::Info;
+use crate::data::rdb::AUX_VERSION;
+use crate::net::resp_client::Info;
+use crate::storage::backup_store::{Location, Metadata, WRITE_FAILED};
 
 use super::arguments::Arguments;
 use super::export::copy;

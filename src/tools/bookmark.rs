@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use crate::clock;
-use crate::rdb::Item;
+use crate::base::clock;
+use crate::data::rdb::Item;
 
 use super::arguments::Arguments;
 use super::difference::{Verdict, compare_dumps};

@@ -3,9 +3,9 @@
 //! Not compared: encodings, the order of unordered collections, a HyperLogLog's cached count, and statistics of
 //! access (idle times of keys, consumers and pending entries).
 
-use crate::clock;
+use crate::base::clock;
 use crate::command::hll_registers;
-use crate::value::{Group, Hash, IdempotencyWindow, Stream, StreamId, ValueRef};
+use crate::data::value::{Group, Hash, IdempotencyWindow, Stream, StreamId, ValueRef};
 
 use super::dump::{Dump, Fetched};
 

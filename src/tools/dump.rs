@@ -1,8 +1,8 @@
 //! One key of a live server, as `DUMP` and the commands around it describe it.
 
-use crate::rdb::{Dialect, RdbFormat, read_value, unseal, write_value};
-use crate::resp_client::Reply;
-use crate::value::{EncodingLimits, StreamId, Value};
+use crate::data::rdb::{Dialect, RdbFormat, read_value, unseal, write_value};
+use crate::data::value::{EncodingLimits, StreamId, Value};
+use crate::net::resp_client::Reply;
 
 use super::json_read::parse_id;
 

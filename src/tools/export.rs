@@ -7,13 +7,13 @@ use std::io::Write;
 
 use clap::Command;
 
-use crate::backup_store::{
+use crate::base::limits::RDB_PART_BYTES;
+use crate::base::slot::SlotRange;
+use crate::data::rdb::{Converter, Dialect, FileReader, Item, RdbError, Receiver};
+use crate::net::resp_client::RespClient;
+use crate::storage::backup_store::{
     self, Copied, MISSING_SLOTS_FIELD, Output, SLOTS_FIELD, Target, slots_without,
 };
-use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{Converter, Dialect, FileReader, Item, RdbError, Receiver};
-use crate::resp_client::RespClient;
-use crate::slot::SlotRange;
 
 use super::arguments::Arguments;
 use super::json::JsonWriter;

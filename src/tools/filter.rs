@@ -1,7 +1,7 @@
 //! `--db`, `--match` and `--slots`: which keys an import takes. It touches no others.
 
-use crate::glob::Pattern;
-use crate::slot::{SlotRange, slot_of};
+use crate::base::glob::Pattern;
+use crate::base::slot::{SlotRange, slot_of};
 
 use super::arguments::Arguments;
 

@@ -1,8 +1,8 @@
 //! Finds the groups of a partitioned cluster. A cluster of one group, or any other server, is one group with all slots.
 
-use crate::backup_store::{MISSING_SLOTS_FIELD, missing_slots, parse_slots};
-use crate::resp_client::{Endpoint, Info};
-use crate::slot::SlotRange;
+use crate::base::slot::SlotRange;
+use crate::net::resp_client::{Endpoint, Info};
+use crate::storage::backup_store::{MISSING_SLOTS_FIELD, missing_slots, parse_slots};
 
 use super::link::Link;
 use super::outcome::Omissions;

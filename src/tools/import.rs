@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use clap::Command;
 
-use crate::backup_store::{Metadata, SLOTS_FIELD};
-use crate::config::Durability;
-use crate::embed::Node;
-use crate::rdb::{Entry, Item, SkippedEntry};
-use crate::resp_client::{Endpoint, Url};
-use crate::slot::SlotRange;
+use crate::api::embed::Node;
+use crate::base::config::Durability;
+use crate::base::slot::SlotRange;
+use crate::data::rdb::{Entry, Item, SkippedEntry};
+use crate::net::resp_client::{Endpoint, Url};
+use crate::storage::backup_store::{Metadata, SLOTS_FIELD};
 
 use super::arguments::Arguments;
 use super::bookmark::Bookmark;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 
-use crate::backup_store;
-use crate::slot::SlotRange;
+use crate::base::slot::SlotRange;
+use crate::storage::backup_store;
 
 use super::manifest;
 

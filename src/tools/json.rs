@@ -1,9 +1,11 @@
 //! Keys as lines of JSON. `json_read.rs` reads them back without loss; `docs/migration.md` has the format.
 
-use crate::backup_store::MISSING_SLOTS_FIELD;
-use crate::rdb::{Dialect, Entry, Item, read_value};
-use crate::resp::format_double;
-use crate::value::{EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef};
+use crate::data::rdb::{Dialect, Entry, Item, read_value};
+use crate::data::value::{
+    EncodingLimits, Group, Hash, Idempotency, Stream, StreamId, Value, ValueRef,
+};
+use crate::net::resp::format_double;
+use crate::storage::backup_store::MISSING_SLOTS_FIELD;
 
 use super::loader::corrupt_value;
 

@@ -4,14 +4,14 @@ use std::io::{BufRead, BufReader, Read};
 
 use serde_json::Value as Json;
 
-use crate::backup_store::MISSING_SLOTS_FIELD;
-use crate::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
-use crate::rdb::{Dialect, Entry, Item, RdbFormat, write_value};
-use crate::resp::parse_double;
-use crate::value::{
+use crate::base::limits::{EXPIRY_MS_MAX, STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
+use crate::data::rdb::{Dialect, Entry, Item, RdbFormat, write_value};
+use crate::data::value::{
     Custom, EncodingLimits, Group, Hash, Idempotency, IdempotencyWindow, Kind, List, Set,
     SortedSet, Stream, StreamId, Text, Value,
 };
+use crate::net::resp::parse_double;
+use crate::storage::backup_store::MISSING_SLOTS_FIELD;
 
 use super::json::FORMAT;
 use super::records::{InputRecord, RecordVisitor};

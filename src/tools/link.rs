@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::resp_client::{Endpoint, Info, Reply, RespClient};
-use crate::session::TOOL_NAME;
-use crate::slot::SLOTS;
+use crate::base::slot::SLOTS;
+use crate::command::session::TOOL_NAME;
+use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 
 /// First slot, last slot, host and port of the master.
 pub type SlotOwner = (usize, usize, String, u16);

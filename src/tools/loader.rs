@@ -2,14 +2,14 @@
 //!
 //! A key replaces any key of the same name, so loading the same data twice changes nothing.
 
-use crate::clock;
-use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{
+use crate::base::clock;
+use crate::base::limits::RDB_PART_BYTES;
+use crate::data::rdb::{
     Dialect, Entry, RdbFormat, SkippedEntry, read_value, seal, version_for, write_value,
 };
-use crate::replicaof::append;
-use crate::resp_client::{Info, Reply};
-use crate::value::{EncodingLimits, Value, ValueRef};
+use crate::data::value::{EncodingLimits, Value, ValueRef};
+use crate::features::replicaof::append;
+use crate::net::resp_client::{Info, Reply};
 
 use super::filter::Filter;
 use super::outcome::{Omissions, format_key};

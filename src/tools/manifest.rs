@@ -4,8 +4,8 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::backup_store;
-use crate::resp::{Args, Decoded, Decoder};
+use crate::net::resp::{Args, Decoded, Decoder};
+use crate::storage::backup_store;
 
 /// Far above any real manifest, which has a few lines.
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;

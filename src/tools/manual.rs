@@ -10,7 +10,7 @@ use clap::{Arg, Command, ValueHint};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::config::{VERSION, help};
+use crate::base::config::{VERSION, help};
 
 use super::arguments::Arguments;
 use super::options::{Choices, flag, option};

@@ -71,8 +71,8 @@ use std::process::ExitCode;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue};
 
-use crate::config::help::{self, Query};
-use crate::value::custom::allow_unknown_types;
+use crate::base::config::help::{self, Query};
+use crate::data::value::custom::allow_unknown_types;
 
 use arguments::Arguments;
 use outcome::Failure;

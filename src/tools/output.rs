@@ -7,7 +7,7 @@ use std::fmt;
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::sync::OnceLock;
 
-use crate::config::redact_arguments;
+use crate::base::config::redact_arguments;
 
 /// The command line, whose passwords are redacted from standard error.
 static ARGS: OnceLock<Vec<String>> = OnceLock::new();

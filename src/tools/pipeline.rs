@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-use crate::limits::RDB_PART_BYTES;
-use crate::resp::encode_command;
-use crate::resp::{Args, Decoded, Decoder, parse_int};
-use crate::resp_client::{Endpoint, Info, Reply, RespClient};
-use crate::slot::slot_of;
+use crate::base::limits::RDB_PART_BYTES;
+use crate::base::slot::slot_of;
+use crate::net::resp::encode_command;
+use crate::net::resp::{Args, Decoded, Decoder, parse_int};
+use crate::net::resp_client::{Endpoint, Info, Reply, RespClient};
 
 use super::groups::{Group, local_slots};
 use super::link::Link;

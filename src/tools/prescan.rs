@@ -3,15 +3,15 @@
 use foldhash::HashSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::backup_store::{
+use crate::base::limits::DATABASES;
+use crate::base::slot::SlotRange;
+use crate::command::{KeyScope, resolve, runs_script};
+use crate::data::rdb::{Item, read_value};
+use crate::data::value::EncodingLimits;
+use crate::net::resp::{Args, parse_int};
+use crate::storage::backup_store::{
     MISSING_SLOTS_FIELD, SLOTS_FIELD, common_slots, parse_slots, slots_without,
 };
-use crate::command::{KeyScope, resolve, runs_script};
-use crate::limits::DATABASES;
-use crate::rdb::{Item, read_value};
-use crate::resp::{Args, parse_int};
-use crate::slot::SlotRange;
-use crate::value::EncodingLimits;
 
 use super::input::Input;
 use super::loader::corrupt_value;

@@ -2,8 +2,8 @@
 
 use std::io::{Cursor, Read};
 
-use crate::rdb::{Dialect, FileReader, Item};
-use crate::resp::Args;
+use crate::data::rdb::{Dialect, FileReader, Item};
+use crate::net::resp::Args;
 
 use super::aof::each_command;
 use super::input::{Input, peek};

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
+use crate::base::clock;
+use crate::base::limits::DATABASES;
 use crate::catalog::{Catalog, Change, version};
-use crate::clock;
 use crate::command::{Context, Flags, Group, Rng, Route, Spec, resolve, run, runs_script};
-use crate::keyspace::{ChangeSink, Keyspace};
-use crate::limits::DATABASES;
-use crate::rdb::{Dialect, Entry, read_value};
-use crate::replicaof::{append, with_absolute_expiry};
-use crate::resp::{Args, OwnedArgs, Reply, parse_int};
+use crate::data::keyspace::{ChangeSink, Keyspace};
+use crate::data::rdb::{Dialect, Entry, read_value};
+use crate::features::replicaof::{append, with_absolute_expiry};
+use crate::net::resp::{Args, OwnedArgs, Reply, parse_int};
 
 use super::loader::{Loader, corrupt_value};
 use super::outcome::format_key;

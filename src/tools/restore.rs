@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Command;
 
-use crate::backup_store::{Location, Metadata, missing_slots, parse_slots, slots_without};
+use crate::base::clock;
+use crate::base::limits::DATABASES;
+use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
 use crate::catalog::directory::RESTORED_SLOTS_FILE;
-use crate::clock;
-use crate::limits::DATABASES;
-use crate::log::directory::replace_file;
-use crate::resp_client::{Endpoint, Reply};
-use crate::slot::SlotRange;
+use crate::net::resp_client::{Endpoint, Reply};
+use crate::storage::backup_store::{Location, Metadata, missing_slots, parse_slots, slots_without};
+use crate::storage::log::directory::replace_file;
 
 use super::arguments::Arguments;
 use super::filter::Filter;

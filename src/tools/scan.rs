@@ -2,8 +2,8 @@
 
 use std::io::Read;
 
-use crate::limits::RDB_PART_BYTES;
-use crate::rdb::{
+use crate::base::limits::RDB_PART_BYTES;
+use crate::data::rdb::{
     Dialect, Entry, FileReader, Item, REDIS_VERSION_MAX, VALKEY_VERSION_MAX, put_string,
 };
 

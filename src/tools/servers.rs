@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::clock;
-use crate::limits::DATABASES;
-use crate::resp::encode_command;
-use crate::resp_client::{Endpoint, Info, Reply};
-use crate::slot::{SLOTS, slot_of};
+use crate::base::clock;
+use crate::base::limits::DATABASES;
+use crate::base::slot::{SLOTS, slot_of};
+use crate::net::resp::encode_command;
+use crate::net::resp_client::{Endpoint, Info, Reply};
 
 use super::dump::{Dump, Fetched};
 use super::groups::local_slots;

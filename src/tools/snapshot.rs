@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use crate::backup_store::{SLOTS_FIELD, parse_slots};
+use crate::base::slot::SlotRange;
+use crate::command::session::EVENTUAL_DATABASES_QUERY;
+use crate::data::rdb::{FileReader, Item};
+use crate::net::resp_client::{Endpoint, Info, Reply, synchronize};
 use crate::psync::SLOTS_QUERY;
-use crate::rdb::{FileReader, Item};
-use crate::resp_client::{Endpoint, Info, Reply, synchronize};
-use crate::session::EVENTUAL_DATABASES_QUERY;
-use crate::slot::SlotRange;
+use crate::storage::backup_store::{SLOTS_FIELD, parse_slots};
 
 use super::arguments::Arguments;
 use super::groups::{Group, unknown_owner};

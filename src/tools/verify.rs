@@ -5,11 +5,11 @@ use std::path::Path;
 
 use clap::Command;
 
-use crate::backup_store::SLOTS_FIELD;
-use crate::limits::DATABASES;
-use crate::rdb::{Item, read_value};
-use crate::resp::parse_int;
-use crate::value::EncodingLimits;
+use crate::base::limits::DATABASES;
+use crate::data::rdb::{Item, read_value};
+use crate::data::value::EncodingLimits;
+use crate::net::resp::parse_int;
+use crate::storage::backup_store::SLOTS_FIELD;
 
 use super::arguments::Arguments;
 use super::groups::record_missing_slots;

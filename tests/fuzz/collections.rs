@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use quorate::value::{EncodingLimits, Hash, ImageReader, Kind, List, Set, SortedSet, Value};
+use quorate::data::value::{EncodingLimits, Hash, ImageReader, Kind, List, Set, SortedSet, Value};
 
 /// The most members that one step adds or removes: enough to cross every encoding threshold.
 const RUN_MAX: usize = 400;

@@ -4,7 +4,7 @@
 //! - The requests and the error do not depend on how the input is split across reads.
 //! - A decoded request survives encoding and decoding again.
 
-use quorate::resp::{Args, Decoded, Decoder};
+use quorate::net::resp::{Args, Decoded, Decoder};
 
 /// The result of decoding a byte stream.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::fs;
 use std::io::Write;
 use std::sync::{Arc, LazyLock};
 
-use quorate::config::Config;
-use quorate::tls::{Handshake, Session, Settings};
+use quorate::base::config::Config;
+use quorate::net::tls::{Handshake, Session, Settings};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 

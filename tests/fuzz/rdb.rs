@@ -2,8 +2,8 @@
 
 use std::io::Cursor;
 
-use quorate::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
-use quorate::value::{EncodingLimits, Value};
+use quorate::data::rdb::{Dialect, FileReader, Item, RdbFormat, read_value, write_value};
+use quorate::data::value::{EncodingLimits, Value};
 
 /// Heap bytes that a value may use per input byte, besides a constant. LZF expands by a factor of up to 88, and each
 /// element needs a table slot.

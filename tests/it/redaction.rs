@@ -1,12 +1,12 @@
 //! No secret reaches the log at its most verbose level, a status reply or an error.
 //!
-//! `src/config/redact_tests.rs` does the same for every line of a configuration file, without a process.
+//! `src/base/config/redact_tests.rs` does the same for every line of a configuration file, without a process.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::Command;
 
-use quorate::config::is_secret;
+use quorate::base::config::is_secret;
 
 use crate::http::Client;
 use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};

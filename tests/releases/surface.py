@@ -20,7 +20,8 @@ def write_surface(commit: str, server: Server, out: Path) -> None:
     lines |= {f"setting {name}" for name in client.call("CONFIG", "GET", "*")[::2]}
     usage = subprocess.check_output([server.binary, "--help"], text=True)
     lines |= {f"flag {name}" for name in re.findall(r"(?m)^[ *] (?:-\w, )?(--[\w-]+)", usage)}
-    for path in git("ls-tree", "--name-only", commit, "src/http/api/openapi.json").split():
+    locations = ("src/http/api/openapi.json", "src/api/http/api/openapi.json")
+    for path in git("ls-tree", "--name-only", commit, *locations).split():
         lines.add("route GET /")
         for route, methods in json.loads(git("show", f"{commit}:{path}"))["paths"].items():
             lines |= {f"route {one.upper()} {route}" for one in methods if one != "parameters"}
@@ -37,7 +38,7 @@ def doc_examples(source: str) -> list[str]:
 
 def write_examples(commit: str, out: Path) -> None:
     examples = {}
-    paths = git("ls-tree", "-r", "--name-only", commit, "src/lib.rs", "src/embed", "tests/examples")
+    paths = git("ls-tree", "-r", "--name-only", commit, "src/lib.rs", "src/embed", "src/api/embed", "tests/examples")
     for path in paths.split():
         source, name = git("show", f"{commit}:{path}"), "_".join(path[:-3].split("/")[1:])
         if path.startswith("tests/"):

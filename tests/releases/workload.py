@@ -71,7 +71,7 @@ def oversized(client: Client) -> None:
 
 
 def changed_results(client: Client, p: str) -> None:
-    """Each command whose result differs between releases (src/legacy/mod.rs)."""
+    """Each command whose result differs between releases (src/base/legacy/mod.rs)."""
     client.pipeline(f"""SADD {p}pop {sequence("#", 30)}; MULTI; PING; SPOP {p}pop 9; EXEC;
         SET {p}text abc; BITOP XOR {p}xor {p}text; SET {p}text new IFEQ abc; RPUSH {p}ids 2 1;
         SORT {p}ids BY w* STORE {p}by; SORT {p}ids GET w STORE {p}get; SADD {p}dup {"a " * 130};

@@ -6,13 +6,13 @@ use std::rc::Rc;
 
 use futures::channel::oneshot;
 
+use quorate::base::config::{Config, Name};
+use quorate::base::metrics::Counters;
 use quorate::client::Flow;
 use quorate::client::{Client, ClientView, Clients, Wait};
-use quorate::config::{Config, Name};
-use quorate::metrics::Counters;
+use quorate::net::resp::{Args, Decoded, Decoder};
 use quorate::node::Engine;
 use quorate::node::simulated::SimulatedFront;
-use quorate::resp::{Args, Decoded, Decoder};
 
 use crate::reply::Reply;
 

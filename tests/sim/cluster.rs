@@ -8,15 +8,15 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 
-use quorate::checkpoint::{CheckpointDb, Store};
-use quorate::config::{Config, Recovery, Startup};
-use quorate::layout::Layout;
-use quorate::log::Position;
-use quorate::log::meta::MetaDisk;
+use quorate::base::config::{Config, Recovery, Startup};
+use quorate::base::layout::Layout;
 use quorate::node::simulated::{self, Disks, Running};
 use quorate::raft::{Role, probe};
 use quorate::rt;
 use quorate::rt::sim::{self, Process};
+use quorate::storage::checkpoint::{CheckpointDb, Store};
+use quorate::storage::log::Position;
+use quorate::storage::log::meta::MetaDisk;
 
 use crate::client::SimConnections;
 use crate::disk::{Disk, DiskLog};

@@ -6,8 +6,8 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use quorate::data::value::Digest;
 use quorate::rt;
-use quorate::value::Digest;
 
 use crate::cluster::{Cluster, Machine, Session};
 use crate::history::Kind;

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
 
-use quorate::config::Recovery;
+use quorate::base::config::Recovery;
+use quorate::base::slot::SlotRange;
 use quorate::rt;
 use quorate::rt::sim::{self, Bug};
-use quorate::slot::SlotRange;
 
 use crate::cluster::{Cluster, Machine, Setup, address};
 use crate::durability;

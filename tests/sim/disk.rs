@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use quorate::log::{Done, Log, Position, Record};
 use quorate::rt::sim::storage::{Device, Health};
 use quorate::rt::{self, sim};
+use quorate::storage::log::{Done, Log, Position, Record};
 
 use crate::durability::Entries;
 

@@ -14,11 +14,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quorate::log::{Position, Record};
+use quorate::base::slot::slot_of;
 use quorate::node::simulated::{self, Decision, Handover};
 use quorate::raft::probe::{self, Lineage, Members, Promise, lineage_of};
 use quorate::rt::sim;
-use quorate::slot::slot_of;
+use quorate::storage::log::{Position, Record};
 
 use crate::cluster::{Cluster, Machine, machine_number};
 use crate::nemesis::all_are_voters;

@@ -10,12 +10,12 @@ use std::ops::Range;
 
 use futures::channel::mpsc::UnboundedSender;
 
-use quorate::log::Position;
+use quorate::base::slot::SlotRange;
 use quorate::node::simulated::{Decision, Handover};
 use quorate::raft::probe::{Lineage, Members, lineage_of};
 use quorate::raft::{Destination, group_of};
 use quorate::rt::sim;
-use quorate::slot::SlotRange;
+use quorate::storage::log::Position;
 
 use crate::cluster::machine_number;
 use crate::record::History;

@@ -2,99 +2,65 @@
 
 use crate::source::{report, sources};
 
-/// The rank of each module. A module imports only from strictly lower ranks.
-const RANKS: &[(&str, u32)] = &[
-    ("address", 0),
-    ("clock", 0),
-    ("compat", 0),
-    ("disk", 0),
-    ("error", 0),
-    ("escape", 0),
-    ("glob", 0),
-    ("http_client", 0),
-    ("layout", 0),
-    ("limits", 0),
-    ("slot", 0),
-    ("sync", 0),
-    ("version", 0),
-    ("acl", 1),
-    ("config", 1),
-    ("database", 1),
-    ("legacy", 1),
-    ("merge", 1),
-    ("metrics", 1),
-    ("resp", 1),
-    ("rt", 1),
-    ("changes", 2),
-    ("log", 2),
-    ("lua", 2),
-    ("session", 2),
-    ("tls", 2),
-    ("value", 2),
-    ("catalog", 3),
-    ("checkpoint", 3),
-    ("discovery", 3),
-    ("keyspace", 3),
-    ("rdb", 3),
-    ("resp_client", 3),
-    ("backup_store", 4),
-    ("command", 4),
-    ("raft", 4),
-    ("shard", 5),
-    ("psync", 6),
-    ("client", 7),
-    ("eventual", 8),
-    ("pubsub", 8),
-    ("tracking", 8),
-    ("node", 9),
-    ("replicaof", 10),
-    ("server", 10),
-    ("inprocess", 11),
-    ("assembly", 12),
-    ("embed", 13),
-    ("http", 14),
-    ("tools", 14),
-    ("main", 15),
-    ("mimalloc", 15),
+/// The layers of a folder, from the bottom up. A module imports only from lower layers, not from its own.
+type Layers = &'static [&'static str];
+
+/// The layers of `src/`, and of each folder that groups modules.
+#[rustfmt::skip]
+pub const LAYERS: &[(&str, Layers)] = &[
+    ("", &[
+        "base", "rt", "net", "data", "storage", "catalog", "command raft", "shard", "psync", "client", "features",
+        "node", "server", "api tools", "bin lib",
+    ]),
+    ("base::", &[
+        "address clock compat disk error escape glob key_version layout limits slot sync",
+        "config legacy merge metrics",
+    ]),
+    ("net::", &["http_client resp", "tls", "discovery resp_client"]),
+    ("data::", &["acl", "value", "keyspace rdb"]),
+    ("storage::", &["lsm", "log", "checkpoint", "backup_store"]),
+    ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
+    ("node::", &["raft_status", "order", "cluster", "groups", "raft_core", "core", "request", "event_loop"]),
+    ("server::", &["socket", "inprocess", "assembly"]),
+    ("api::", &["embed", "http"]),
 ];
 
-/// The ranks within `src/node/`.
-const NODE_RANKS: &[(&str, u32)] = &[
-    ("raft_status", 0),
-    ("order", 1),
-    ("cluster", 2),
-    ("groups", 3),
-    ("raft_core", 4),
-    ("core", 5),
-    ("request", 6),
-    ("event_loop", 7),
+/// Modules that must not import another one outside their tests, although the layers allow it.
+const INDEPENDENT: &[(&str, &str)] = &[
+    ("command::lua", "command::"),
+    ("command::lua", "data::keyspace"),
+    ("command::session", "command::"),
+    ("storage::checkpoint", "data::keyspace"),
 ];
-
-/// Imports within one rank that only tests may use, to follow an image from a shard to the disk.
-const TESTS_ONLY: &[(&str, &str)] = &[("checkpoint", "keyspace")];
 
 /// Libraries, and the paths that may use them.
 const CONFINED_LIBRARIES: &[(&str, &[&str])] = &[
     ("glommio", &["src/rt/"]),
     ("openraft", &["src/raft/"]),
     ("openraft_rt", &["src/raft/"]),
-    ("fjall", &["src/database.rs", "src/log/", "src/checkpoint/"]),
+    (
+        "fjall",
+        &[
+            "src/storage/lsm.rs",
+            "src/storage/log/",
+            "src/storage/checkpoint/",
+        ],
+    ),
     ("io_uring", &["src/rt/"]),
-    ("object_store", &["src/backup_store/"]),
-    ("reqwest", &["src/http_client.rs", "src/backup_store/"]),
+    ("object_store", &["src/storage/backup_store/"]),
+    (
+        "reqwest",
+        &["src/net/http_client.rs", "src/storage/backup_store/"],
+    ),
     ("snow", &["src/raft/network/"]),
 ];
 
-fn rank(module: &str) -> Option<u32> {
-    rank_among(RANKS, module)
+fn rank(layers: Layers, module: &str) -> Option<usize> {
+    let has_module = |layer: &&str| layer.split(' ').any(|name| name == module);
+    layers.iter().position(has_module)
 }
 
-fn rank_among(ranks: &[(&str, u32)], module: &str) -> Option<u32> {
-    let found = ranks.iter().find(|(name, _)| *name == module);
-    found.map(|(_, rank)| *rank)
-}
-
-/// The modules that a line names after `crate::` (or `quorate::`, in `main.rs`).
+/// The modules that a line names after the prefix `root`.
 fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
     let mut found = Vec::new();
     for (at, _) in line.match_indices(root) {
@@ -114,84 +80,67 @@ fn referenced_modules<'l>(line: &'l str, root: &str) -> Vec<&'l str> {
 }
 
 #[test]
-fn every_module_has_a_rank() {
-    let files = sources("src");
-    let without = files
-        .iter()
-        .filter(|file| file.module() != "lib" && rank(file.module()).is_none());
-    report(
-        "no rank in tests/tidy/layers.rs",
-        without.map(|file| file.path.clone()).collect(),
-    );
-}
-
-#[test]
 fn modules_import_downward() {
     let mut violations = Vec::new();
     for file in sources("src") {
-        let module = file.module();
-        let Some(rank_of_file) = rank(module) else {
-            continue;
-        };
-        let root = if module == "main" || module == "mimalloc" {
-            "quorate::"
-        } else {
-            "crate::"
-        };
-        for (at, line) in file.lines() {
-            if line.trim_start().starts_with("//") {
+        let path = file.module();
+        for (folder, layers) in LAYERS {
+            let Some(module) = path
+                .strip_prefix(folder)
+                .and_then(|rest| rest.split("::").next())
+            else {
                 continue;
-            }
-            for target in referenced_modules(line, root) {
-                let in_tests = file.is_test() && TESTS_ONLY.contains(&(module, target));
-                // A name without a rank is a macro or an item of the crate root.
-                let Some(other) = rank(target) else { continue };
-                if target != module && other >= rank_of_file && !in_tests {
-                    violations.push(format!(
-                        "{}:{at}: {module} ({rank_of_file}) names {target} ({other})",
-                        file.path
-                    ));
-                }
-            }
-            // `use crate::{a, b}` would hide the names from this test.
-            if line.contains("crate::{") {
+            };
+            let Some(rank_of_file) = rank(layers, module) else {
                 violations.push(format!(
-                    "{}:{at}: name each module in a line of its own",
+                    "{}: in no layer of tests/tidy/layers.rs",
                     file.path
                 ));
+                continue;
+            };
+            let root = format!("crate::{folder}");
+            for (at, line) in file
+                .lines()
+                .filter(|(_, line)| !line.trim_start().starts_with("//"))
+            {
+                for target in referenced_modules(line, &root) {
+                    let is_allowed = match rank(layers, target) {
+                        Some(other) => target == module || other < rank_of_file,
+                        // An item is fine, but the alias of a released module path would bypass this test.
+                        None => LAYERS
+                            .iter()
+                            .all(|(_, layers)| rank(layers, target).is_none()),
+                    };
+                    if !is_allowed {
+                        violations.push(format!("{}:{at}: {module} imports {target}", file.path));
+                    }
+                }
+                // `use crate::{a, b}` would hide the names from this test. `node` has items of its own.
+                if *folder != "node::" && line.contains(&format!("{root}{{")) {
+                    violations.push(format!("{}:{at}: import one module per line", file.path));
+                }
             }
         }
     }
-    report("imports that do not go down", violations);
+    report("upward imports", violations);
 }
 
 #[test]
-fn parts_of_the_node_import_downward() {
+fn independent_modules_stay_independent() {
     let mut violations = Vec::new();
-    for file in sources("src/node") {
-        let rest = file.path.trim_start_matches("src/node/");
-        let part = rest.split('/').next().unwrap_or_default();
-        let part = part.trim_end_matches(".rs");
-        if part == "mod" {
-            continue;
-        }
-        let Some(rank_of_file) = rank_among(NODE_RANKS, part) else {
-            violations.push(format!("{}: no rank", file.path));
-            continue;
-        };
-        let code = file
-            .lines()
-            .filter(|(_, line)| !line.trim_start().starts_with("//"));
-        for (at, line) in code {
-            for target in referenced_modules(line, "crate::node::") {
-                let other = rank_among(NODE_RANKS, target);
-                if target != part && other.is_some_and(|other| other >= rank_of_file) {
-                    violations.push(format!("{}:{at}: {part} names {target}", file.path));
+    for file in sources("src") {
+        for (module, other) in INDEPENDENT
+            .iter()
+            .filter(|(module, _)| file.module().starts_with(module))
+        {
+            for (at, line) in file.product_lines() {
+                if line.contains(&format!("crate::{other}")) && !line.contains(module) {
+                    violations.push(format!("{}:{at}: {module} imports {other}", file.path));
                 }
             }
         }
     }
-    report("imports inside the node that do not go down", violations);
+    report("forbidden imports", violations);
 }
 
 #[test]

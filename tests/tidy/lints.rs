@@ -1,6 +1,7 @@
 //! Banned names and constructs, and required comments.
 
-use crate::source::{Source, report, sources};
+use crate::layers::LAYERS;
+use crate::source::{report, sources};
 
 /// Words that say nothing about the domain.
 const BANNED_NAMES: &[&str] = &[
@@ -12,7 +13,7 @@ const PANICS: &[&str] = &[".unwrap()", "panic!(", "todo!(", "unimplemented!(", "
 
 /// Reviewed panics: the file, a part of the line, and the justification.
 const PANICS_REVIEWED: &[(&str, &str, &str)] = &[(
-    "src/log/segment/state.rs",
+    "src/storage/log/segment/state.rs",
     "a record was written where index {expected} should be",
     "the order was checked when the record came: going on would leave a hole in the log",
 )];
@@ -57,18 +58,12 @@ const RUNNER: &str = "src/command/runner.rs";
 fn only_the_runner_calls_handlers() {
     let (mut calls, mut violations) = (0, Vec::new());
     // In layers below `command`, `.handler` means something else.
-    let checked_modules = [
-        "command",
-        "shard",
-        "node",
-        "inprocess",
-        "assembly",
-        "embed",
-        "server",
-        "http",
-    ];
+    let checked_modules = ["command", "shard", "node", "server", "api"];
     for file in sources("src") {
-        if !checked_modules.contains(&file.module()) {
+        let module = file.module();
+        if !checked_modules.iter().any(|name| module.starts_with(name))
+            || module.starts_with("command::lua")
+        {
             continue;
         }
         let uses = file
@@ -151,7 +146,7 @@ fn every_mod_rs_has_a_header_comment() {
             .take_while(|line| line.starts_with("//!"))
             .count();
         // Top-level folders must state their invariants; deeper ones at least their purpose.
-        let enough = if depth(&file) == 2 { 5 } else { 1 };
+        let enough = if is_component(&file.module()) { 5 } else { 1 };
         if prose < enough {
             violations.push(format!("{}: {prose} lines of prose", file.path));
         }
@@ -159,8 +154,18 @@ fn every_mod_rs_has_a_header_comment() {
     report("mod.rs without its purpose", violations);
 }
 
-fn depth(file: &Source) -> usize {
-    file.path.matches('/').count()
+/// Whether a module is one of the layers of `src/`, or of a folder that only groups modules.
+fn is_component(module: &str) -> bool {
+    let is_group = |name: &str| {
+        name != "node"
+            && LAYERS
+                .iter()
+                .any(|(folder, _)| *folder == format!("{name}::"))
+    };
+    match module.rsplit_once("::") {
+        Some((parent, _)) => is_group(parent),
+        None => !is_group(module),
+    }
 }
 
 #[test]

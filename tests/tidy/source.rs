@@ -49,22 +49,21 @@ impl Source {
                 .any(|folder| self.path.starts_with(folder))
     }
 
-    /// The module of `src/` that the file belongs to.
-    pub fn module(&self) -> &str {
-        let rest = self.path.strip_prefix("src/").unwrap_or(&self.path);
-        let name = rest.split('/').next().unwrap_or_default();
-        name.strip_suffix(".rs").unwrap_or(name)
+    /// The file's path below `src/`, as a module path.
+    pub fn module(&self) -> String {
+        let path = self.path.trim_start_matches("src/").trim_end_matches(".rs");
+        path.trim_end_matches("/mod").replace('/', "::")
     }
 }
 
 /// Folders and files of `src/` that are compiled only for tests or the feature `sim`.
 const TEST_FOLDERS: &[&str] = &[
-    "src/checkpoint/simulated.rs",
+    "src/storage/checkpoint/simulated.rs",
     "src/command/golden/",
-    "src/log/simulated_meta.rs",
+    "src/storage/log/simulated_meta.rs",
     "src/node/event_loop/simulated.rs",
     "src/raft/runtime/simulated.rs",
-    "src/lua/tests/",
+    "src/command/lua/tests/",
     "src/raft/tests/",
     "src/rt/sim/",
     "src/raft/conformance.rs",

@@ -6,7 +6,7 @@
 //! a request     `permission.rs` checks it against its user's rules
 //! ```
 //!
-//! The rules are implemented in `crate::acl`.
+//! The rules are implemented in `crate::data::acl`.
 
 use crate::command::spec::{Flags, Spec};
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::resp::{Args, Error, parse_double, parse_int};
+use crate::net::resp::{Args, Error, parse_double, parse_int};
 
 /// Parses an integer.
 ///

@@ -1,7 +1,7 @@
 //! Parsing and replies of `CONFIG GET` and `CONFIG SET`. The node applies the effects of a change.
 
-use crate::config::{Changes, Config};
-use crate::resp::{Args, Error, Reply};
+use crate::base::config::{Changes, Config};
+use crate::net::resp::{Args, Error, Reply};
 
 /// The reply to `CONFIG GET pattern ..`.
 pub fn get(args: Args<'_>, config: &Config) -> Reply<'static> {
@@ -44,8 +44,8 @@ pub fn set(args: Args<'_>, config: &mut Config) -> Result<Changes, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::config::Name;
     use crate::command::golden::grammar::request;
-    use crate::config::Name;
 
     #[test]
     fn config_get_matches_patterns_and_config_set_validates() {

@@ -3,8 +3,8 @@
 
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Outcome, Route, Spec};
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::Digest;
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::connection::{ADMIN, CONTAINER, HELP};
 use super::server::{help, spec};

@@ -1,7 +1,7 @@
 //! Replies of `LATENCY`, as pure functions of the measurements.
 
-use crate::metrics::{CommandStats, LatencyEvent, LatencyEvents, Stages};
-use crate::resp::{Args, Error, Reply};
+use crate::base::metrics::{CommandStats, LatencyEvent, LatencyEvents, Stages};
+use crate::net::resp::{Args, Error, Reply};
 
 /// The height of a graph.
 const GRAPH_LINES: u64 = 4;
@@ -159,9 +159,9 @@ fn age(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::metrics::{Stage, Stages};
     use crate::command::golden::grammar::request;
-    use crate::metrics::{Stage, Stages};
-    use crate::resp::{Protocol, encode};
+    use crate::net::resp::{Protocol, encode};
 
     fn bytes(reply: &Reply<'_>, protocol: Protocol) -> String {
         let mut out = Vec::new();

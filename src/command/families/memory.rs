@@ -1,7 +1,7 @@
 //! Replies of `MEMORY STATS` and `MEMORY DOCTOR`, as pure functions of the metrics.
 
-use crate::metrics::Snapshot;
-use crate::resp::Reply;
+use crate::base::metrics::Snapshot;
+use crate::net::resp::Reply;
 
 /// Below this memory use, ratios are meaningless. Redis has the same threshold.
 const SMALL_BYTES: u64 = 5 * 1024 * 1024;

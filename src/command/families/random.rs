@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
+use crate::base::limits::RANDOM_MEMBERS_MAX;
 use crate::command::context::Rng;
-use crate::limits::RANDOM_MEMBERS_MAX;
-use crate::resp::Error;
+use crate::net::resp::Error;
 
 /// Samples indexes below `len`, in no particular order: up to `count` distinct ones, or `-count` with replacement if
 /// `count` is negative.

@@ -1,10 +1,10 @@
 //! Cursor and option parsing shared by `SSCAN`, `HSCAN` and `ZSCAN`.
 
+use crate::base::glob;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Group;
-use crate::glob;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The default `COUNT`.
 const COUNT: usize = 10;

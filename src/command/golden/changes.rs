@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::slot::{shard_of, slot_of};
 use crate::command::{Combine, Flags, Group, Rng, Route, resolve, table};
-use crate::keyspace::{Event, Keyspace};
-use crate::slot::{shard_of, slot_of};
+use crate::data::keyspace::{Event, Keyspace};
 
 use super::grammar::{
     COLLECTIONS, FIELD_EXPIRY_AND_CLAIMS, GEO, GROUPS, HYPERLOGLOGS, NAMES, SORTS, STREAMS,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::command::{Flags, Rng, by_name};
-use crate::resp::Protocol;
+use crate::net::resp::Protocol;
 
 use super::fuzz::rounds;
 use super::grammar::{generate_with, pick, with_args};

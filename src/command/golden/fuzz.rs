@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::clock::now_ms;
 use crate::catalog::Change;
-use crate::clock::now_ms;
 use crate::command::{Flags, Rng, resolve};
-use crate::keyspace::{Database, Keyspace};
+use crate::data::keyspace::{Database, Keyspace};
 
 use super::differences::{Differences, has_diverged};
 use super::grammar::{

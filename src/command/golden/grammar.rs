@@ -1,7 +1,7 @@
 //! Grammars for generating random commands.
 
 use crate::command::Rng;
-use crate::resp::{Args, OwnedArgs};
+use crate::net::resp::{Args, OwnedArgs};
 
 /// Command templates. Placeholders: `k` key, `v` value, `n` small number, `i` any number, `f` float, `t` time in
 /// seconds, `p` pattern, `b` 0 or 1. A group in brackets is omitted at random; anything else is literal.

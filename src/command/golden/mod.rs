@@ -33,8 +33,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, version};
-use crate::keyspace::{Change, ChangeSink, Events, Keyspace, Propagated};
-use crate::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
+use crate::data::keyspace::{Change, ChangeSink, Events, Keyspace, Propagated};
+use crate::net::resp::{Args, Decoded, Decoder, Error, Protocol, Reply, encode};
 
 use super::{Context, Listener, Rng, Spec, resolve, run_nested, run_owned, table};
 

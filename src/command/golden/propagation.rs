@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::command::Rng;
 use crate::command::families::keys::dump_payload_as;
-use crate::keyspace::Propagated;
-use crate::rdb::{RdbFormat, Receiver, read_value, unseal};
-use crate::resp::{Args, Decoder};
+use crate::data::keyspace::Propagated;
+use crate::data::rdb::{RdbFormat, Receiver, read_value, unseal};
+use crate::net::resp::{Args, Decoder};
 
 use super::grammar::{
     COLLECTIONS, GEO, GROUPS, HYPERLOGLOGS, STREAMS, STRINGS, generate, with_args,

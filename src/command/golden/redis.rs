@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use crate::base::config::Config;
 use crate::command::{Category, Flags, Keys, table};
-use crate::config::Config;
-use crate::resp::{Args, Protocol, encode_command, reply_bytes};
+use crate::net::resp::{Args, Protocol, encode_command, reply_bytes};
 use crate::rt::free_port::free_port;
 use crate::rt::skip::skip;
 

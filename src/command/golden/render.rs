@@ -1,6 +1,6 @@
 //! Renders a reply as one line of text that shows its type.
 
-use crate::resp::Token;
+use crate::net::resp::Token;
 
 /// Renders `bytes`, which must hold exactly one reply: `+OK`, `-ERR ..`, `:1`, `"bulk"`, `nil`, `nil-array`, `[..]`,
 /// `~[..]` (set), `{..}` (map, keys and values alternating), `,1.5`.

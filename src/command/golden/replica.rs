@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::command::resolve;
-use crate::keyspace::{EntryRef, Propagated};
-use crate::resp::{Args, Decoded, Decoder};
-use crate::value::{StreamId, ValueRef};
+use crate::data::keyspace::{EntryRef, Propagated};
+use crate::data::value::{StreamId, ValueRef};
+use crate::net::resp::{Args, Decoded, Decoder};
 
 use super::{Scene, keyspaces};
 

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::base::clock::now_ms;
 use crate::catalog::Change;
-use crate::clock::now_ms;
 use crate::command::Rng;
-use crate::resp::{Args, Decoded, Decoder};
+use crate::net::resp::{Args, Decoded, Decoder};
 
 use super::fuzz::rounds;
 use super::grammar::{generate, generate_with, pick, with_args};

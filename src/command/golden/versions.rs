@@ -1,7 +1,7 @@
 //! Behaviour that changed in cluster version 2: a version 1 log must still replay with its original replies.
 
 use crate::catalog::{Catalog, version};
-use crate::rdb::seal;
+use crate::data::rdb::seal;
 
 use super::grammar::with_args;
 use super::{Scene, render};

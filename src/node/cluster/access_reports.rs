@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::limits::READ_REPORTS_QUEUED_MAX;
+use crate::base::limits::READ_REPORTS_QUEUED_MAX;
 use crate::rt;
 
 use super::rpc;

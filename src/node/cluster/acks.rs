@@ -21,13 +21,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use crate::limits::{
+use crate::base::limits::{
     ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, FORWARD_RETRY_MS, SYNC_RETRY_MS, WAIT_ROUND_MS,
 };
-use crate::log::Log;
 use crate::node::raft_status::{RaftRole, RaftStatus};
 use crate::raft::{Group, MemberProgress, Transport};
 use crate::rt::{self, net};
+use crate::storage::log::Log;
 
 use super::rpc;
 

@@ -18,10 +18,10 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 
-use crate::address::NodeAddress;
-use crate::error::Fatal;
-use crate::log::meta::Meta;
+use crate::base::address::NodeAddress;
+use crate::base::error::Fatal;
 use crate::raft::Member;
+use crate::storage::log::meta::Meta;
 
 use super::membership::Cluster;
 use super::membership_rpc::{decode_join_request, encode_join_request};

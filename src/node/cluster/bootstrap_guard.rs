@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use crate::clock;
-use crate::limits::{CLAIM_LISTEN_MS, CLAIM_VALID_MS, RECENT_BOOTSTRAP_MS};
+use crate::base::clock;
+use crate::base::limits::{CLAIM_LISTEN_MS, CLAIM_VALID_MS, RECENT_BOOTSTRAP_MS};
 use crate::rt;
 
 /// Tracks the claims received since startup. Times are on the steady clock.

@@ -1,9 +1,9 @@
 //! Executes membership changes, leadership transfers and splits, on the leader's Raft core.
 
-use crate::address::NodeAddress;
-use crate::error::Unavailable;
+use crate::base::address::NodeAddress;
+use crate::base::error::Unavailable;
+use crate::net::resp::Error;
 use crate::raft::{ChangeError, Group, Member, MemberState, epoch_of, group_of};
-use crate::resp::Error;
 
 use super::membership::{ChangeFailure, Cluster};
 use super::view::{Change, MemberName};

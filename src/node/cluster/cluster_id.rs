@@ -11,10 +11,10 @@ use std::io;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use crate::error::Fatal;
-use crate::log::meta::Meta;
+use crate::base::error::Fatal;
 use crate::raft::{Group, Member};
 use crate::rt;
+use crate::storage::log::meta::Meta;
 
 use super::membership::{Cluster, generate_id};
 

@@ -19,12 +19,12 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::keyspace::OrderSlice;
-use crate::limits::{
+use crate::base::limits::{
     DIGEST_COMPARE_MS, DIGEST_ENTRY_TIMEOUT_MS, DIGEST_SLICE_US, DIGEST_SWEEP_MS_MIN,
     DIGESTS_RETAINED,
 };
-use crate::value::{DIGEST_BYTES, Digest};
+use crate::data::keyspace::OrderSlice;
+use crate::data::value::{DIGEST_BYTES, Digest};
 
 use super::view::DigestView;
 
@@ -353,7 +353,7 @@ impl Sweep {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::Keyspace;
+    use crate::data::keyspace::Keyspace;
 
     /// The digest of a keyspace whose only key holds `value`.
     fn digest(value: &str) -> Digest {

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
 
+use crate::base::clock;
+use crate::base::limits::GROUP_DOWN_AFTER_MS;
+use crate::base::slot::SlotRange;
 use crate::catalog::{Decision, Handover};
-use crate::clock;
-use crate::limits::GROUP_DOWN_AFTER_MS;
 use crate::raft::{EPOCH_MAX, Member, Split, display_term, epoch_of, term_in};
-use crate::slot::SlotRange;
 
 use super::topology::GroupView;
 use super::view::{MemberView, address_of};

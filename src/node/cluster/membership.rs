@@ -16,15 +16,15 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::LocalBoxFuture;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::config::Config;
+use crate::base::error::{Fatal, Unavailable};
 use crate::catalog::version;
-use crate::config::Config;
-use crate::discovery::PeerDiscovery;
-use crate::error::{Fatal, Unavailable};
-use crate::log::meta::Meta;
+use crate::net::discovery::PeerDiscovery;
+use crate::net::resp::Error;
 use crate::raft::{CallError, ChangeError, Member, MemberState, Role, too_many_witnesses};
-use crate::resp::Error;
 use crate::rt;
+use crate::storage::log::meta::Meta;
 
 use super::bootstrap::Promise;
 use super::bootstrap_guard::BootstrapGuard;

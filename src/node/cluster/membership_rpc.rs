@@ -17,10 +17,10 @@ use std::rc::Rc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::LocalBoxFuture;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
 use crate::catalog::version;
-use crate::log::Position;
 use crate::raft::{Member, PeerHandler};
+use crate::storage::log::Position;
 
 use super::bootstrap::PROMISE;
 use super::membership::{ChangeFailure, Cluster, JoinOptions};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::limits::PRESENCE_TIMEOUT_MS;
+use crate::base::limits::PRESENCE_TIMEOUT_MS;
 use crate::raft::MemberState;
 use crate::rt::net;
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
 use crate::raft::{CallError, Member, Transport};
 use crate::rt::{self, net};
 

@@ -1,10 +1,10 @@
 //! Replies of `RAFT`, and the fields of `INFO raft` and `INFO replication`: pure functions of a
 //! [`ClusterView`].
 
-use crate::metrics::Fields;
+use crate::base::metrics::Fields;
+use crate::net::resp::Reply;
 use crate::node::raft_status::NodeStatus;
 use crate::raft::Role;
-use crate::resp::Reply;
 
 use super::reply::{format_node_id, map_reply, offset, text};
 use super::view::{ClusterView, MemberView};

@@ -7,9 +7,9 @@
 //!
 //! A witness has no keys, so no client is sent to it. It appears only in `CLUSTER NODES`, as a master without slots.
 
+use crate::base::slot::SLOTS;
+use crate::net::resp::{Error, Reply};
 use crate::node::raft_status::NodeStatus;
-use crate::resp::{Error, Reply};
-use crate::slot::SLOTS;
 
 use super::topology::{GroupView, Topology};
 use super::view::{ClusterView, MemberView};

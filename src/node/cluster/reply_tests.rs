@@ -1,9 +1,9 @@
 //! Tests of the replies, on a fixed view of three voters and a learner.
 
+use crate::net::resp::{Protocol, encode};
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::view::{ClusterCounters, ClusterView, DigestView, Indexes, MemberView};
 use crate::raft::{PeerConnection, Role};
-use crate::resp::{Protocol, encode};
 
 use super::*;
 

@@ -33,18 +33,18 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use crate::address::NodeAddress;
-use crate::clock;
-use crate::error::Unavailable;
-use crate::eventual::{EVENTUAL, Exchange};
-use crate::limits::SCRIPT_BUSY_MS;
-use crate::lua;
+use crate::base::address::NodeAddress;
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::base::limits::SCRIPT_BUSY_MS;
+use crate::command::lua;
+use crate::features::eventual::{EVENTUAL, Exchange};
+use crate::features::pubsub::{AFTER_SCRIPT, CHANNEL_COUNTS, GAP, PUBLISHED, Relay};
 use crate::node::order::entry;
 use crate::node::order::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::{ProxyCall, ProxyOutcome};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
-use crate::pubsub::{AFTER_SCRIPT, CHANNEL_COUNTS, GAP, PUBLISHED, Relay};
 use crate::raft::response::{ERROR, OK};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
 use crate::raft::{CallError, CurrentVote, Group, Member, MemberState, Transport};
@@ -88,7 +88,7 @@ pub struct Rpc {
     pub relay: Rc<Relay>,
     pub eventual: Rc<Exchange>,
     pub access_reports: AccessReports,
-    /// See [`Config::reads_by_lease`](crate::config::Config::reads_by_lease).
+    /// See [`Config::reads_by_lease`](crate::base::config::Config::reads_by_lease).
     pub reads_by_lease: Cell<bool>,
     /// The learners of a split that this node is proposing.
     pub leaving: RefCell<Vec<u64>>,

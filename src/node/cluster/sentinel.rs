@@ -8,8 +8,8 @@
 //! failover. Clients expect an address, and ioredis 5 gives up permanently if it is notified of a new master while it
 //! gets none.
 
+use crate::net::resp::{Error, Reply};
 use crate::raft::Role;
-use crate::resp::{Error, Reply};
 
 use super::reply::{format_node_id, map_reply, offset, text};
 use super::view::{ClusterView, MemberView};
@@ -177,7 +177,7 @@ fn quorum(view: &ClusterView) -> Reply<'static> {
 mod tests {
     use super::super::reply::tests::{follower_view, leader_view, leaderless_view};
     use super::*;
-    use crate::resp::{Protocol, encode};
+    use crate::net::resp::{Protocol, encode};
 
     /// Encodes a reply in RESP2 and joins its lines with spaces, without the bulk lengths.
     fn render(query: SentinelQuery, view: &ClusterView) -> String {

@@ -1,8 +1,8 @@
 //! The groups of a cluster as one node sees them, and the replies that list them.
 
-use crate::metrics::Fields;
-use crate::resp::Reply;
-use crate::slot::SlotRange;
+use crate::base::metrics::Fields;
+use crate::base::slot::SlotRange;
+use crate::net::resp::Reply;
 
 use super::reply::{map_reply, text};
 use super::view::{ClusterView, MemberView};

@@ -5,9 +5,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::slot::SlotRange;
 use crate::raft::{Member, PeerConnection, Role};
-use crate::slot::SlotRange;
 
 /// A node's view of its cluster. An index is 0 where there is no such entry yet.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::clock;
-use crate::config::Config;
-use crate::error::Fatal;
-use crate::limits::WITHHELD_VOTE_VALID_MS;
-use crate::log::Position;
-use crate::log::meta::Meta;
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::error::Fatal;
+use crate::base::limits::WITHHELD_VOTE_VALID_MS;
 use crate::raft::{Member, Role};
 use crate::rt;
+use crate::storage::log::Position;
+use crate::storage::log::meta::Meta;
 
 use super::membership::{Cluster, RETRY_INTERVAL};
 use super::membership_rpc::{self, LOG_END};

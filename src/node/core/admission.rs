@@ -3,9 +3,9 @@
 //! `CLIENT PAUSE` affects only this node. On the leader it also suspends the removal of expired keys, which reads treat
 //! as absent anyway.
 
+use crate::base::clock;
+use crate::base::config::{Config, FollowerMode};
 use crate::catalog::{Catalog, Phase, version};
-use crate::clock;
-use crate::config::{Config, FollowerMode};
 use crate::rt::memory;
 
 use super::oom::OomGuard;

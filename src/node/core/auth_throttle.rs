@@ -4,8 +4,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::clock;
-use crate::limits::{AUTH_FAILURE_DELAY_MS, AUTH_FAILURE_DELAY_MS_MAX};
+use crate::base::clock;
+use crate::base::limits::{AUTH_FAILURE_DELAY_MS, AUTH_FAILURE_DELAY_MS_MAX};
 
 /// Minimum interval between log lines about failed authentication.
 const LOG_INTERVAL_MS: u64 = 60_000;

@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use crossbeam::channel::Sender;
 
-use crate::acl::Users;
+use crate::base::clock;
+use crate::base::config::{Config, Consistency, Durability};
+use crate::base::layout::Layout;
+use crate::base::limits::FRESHNESS_BROADCAST_MS;
+use crate::base::metrics::{CoreMetrics, Rate, Stage};
+use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Source};
 use crate::client::Commands;
-use crate::clock;
-use crate::config::{Config, Consistency, Durability};
-use crate::eventual::{Eventual, Runner};
-use crate::layout::Layout;
-use crate::limits::FRESHNESS_BROADCAST_MS;
-use crate::metrics::{CoreMetrics, Rate, Stage};
+use crate::data::acl::Users;
+use crate::features::eventual::{Eventual, Runner};
 use crate::node::cluster::view::ClusterView;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_core::{Raft, SEED};
 use crate::node::raft_status::{NodeStatus, RaftRole, StatusChange};
 use crate::rt::mesh::Mesh;
 use crate::shard::{Router, Routing, Shard};
-use crate::slot::SlotRange;
 
 use super::admission::AdmissionState;
 use super::auth_throttle::AuthThrottle;

@@ -1,6 +1,6 @@
 //! Lifecycle events of a running node.
 
-use crate::error::Fatal;
+use crate::base::error::Fatal;
 
 /// An event for the thread that supervises the cores.
 #[derive(Debug)]

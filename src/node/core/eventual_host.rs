@@ -1,16 +1,16 @@
 //! The core's services for its eventual databases.
 
+use crate::base::metrics::{CoreMetrics, Timing};
 use crate::client::Request;
+use crate::command::session::Session;
 use crate::command::{ChangeOrigin, Fanout, Listener, Spec, by_name};
-use crate::eventual::{self, Host, Join, no_args};
-use crate::keyspace::{Change, Events};
-use crate::metrics::{CoreMetrics, Timing};
+use crate::data::keyspace::{Change, Events};
+use crate::features::eventual::{self, Host, Join, no_args};
+use crate::features::tracking::ClientRef;
+use crate::net::resp::{Args, Reply};
 use crate::node::order::memory_usage::MemoryUsage;
-use crate::resp::{Args, Reply};
 use crate::rt::mesh::Outbox;
-use crate::session::Session;
 use crate::shard::{Caller, Shard};
-use crate::tracking::ClientRef;
 
 use super::outbox::Outboxes;
 use super::scatter_gather::{Continuation, CoreRequest, CoreResponse, ScatterGather};

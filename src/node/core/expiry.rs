@@ -3,7 +3,7 @@
 //! Expiry is a write. Each shard of the leader scans for expired keys about ten times a second and proposes their
 //! removal, one batch at a time until none is left. Reads treat a key as absent as soon as it expires.
 
-use crate::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
+use crate::base::limits::{EXPIRE_SCAN_KEYS, EXPIRE_SCAN_KEYS_MAX};
 
 /// The state of active expiry on one core.
 #[derive(Debug, Default)]

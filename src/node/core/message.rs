@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::acl::User;
+use crate::base::error::Unavailable;
+use crate::base::metrics::SlowEntry;
 use crate::catalog::Catalog;
 use crate::client::{Commands, Wait};
-use crate::error::Unavailable;
-use crate::eventual;
-use crate::keyspace::Victims;
-use crate::metrics::SlowEntry;
+use crate::data::acl::User;
+use crate::data::keyspace::Victims;
+use crate::features::eventual;
+use crate::features::pubsub;
+use crate::features::tracking;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::groups::{Forwarded, Routes};
 use crate::node::order::proxy::ProxyReplies;
@@ -19,10 +21,8 @@ use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::NodeStatus;
 use crate::psync;
-use crate::pubsub;
 use crate::rt::mesh::{Mesh, Outbox};
 use crate::shard::{BatchOrigin, Caller, Delivery, Forward, ShardMessage, UnblockReason, WaiterId};
-use crate::tracking;
 
 use super::scatter_gather::{CoreRequest, CoreResponse};
 

@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use crate::command::secret;
-use crate::resp::Args;
+use crate::net::resp::Args;
 
 /// One core's `MONITOR` state.
 #[derive(Debug)]

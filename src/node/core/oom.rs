@@ -9,8 +9,8 @@
 //!   than when the verdict came. The leader, whose overhead may be larger, then gets no more than was freed.
 //! - A write waits only for freeing that is in progress, or for a bounded time after the limit was raised.
 
-use crate::clock;
-use crate::limits::RAISED_LIMIT_WAIT_MS;
+use crate::base::clock;
+use crate::base::limits::RAISED_LIMIT_WAIT_MS;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::node::raft_status::NodeStatus;
 use crate::rt;

@@ -6,30 +6,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use crate::acl::User;
-use crate::changes::ChangeBuffer;
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::layout::Layout;
+use crate::base::metrics::{
+    AclLogEntry, COMMAND, CoreMetrics, FAST_COMMAND, SlowEntry, Timing, short_bytes_max,
+};
+use crate::base::slot::SlotRange;
 use crate::client::{Clients, Commands, INTERNAL_CLIENT, Wait};
-use crate::clock;
+use crate::command::session::Session;
 use crate::command::{
     ChangeOrigin, Denied, EXEC, Fanout, Flags, Listener, Spec, custom, mutation, secret,
 };
-use crate::config::Config;
-use crate::keyspace::{Change, Event, Events, OrderSlice};
-use crate::layout::Layout;
-use crate::metrics::{
-    AclLogEntry, COMMAND, CoreMetrics, FAST_COMMAND, SlowEntry, Timing, short_bytes_max,
-};
+use crate::data::acl::User;
+use crate::data::keyspace::{Change, Event, Events, OrderSlice};
+use crate::data::value::Digest;
+use crate::features::changes::ChangeBuffer;
+use crate::features::pubsub::{PubSub, each_change};
+use crate::features::tracking::{self, ClientRef, Tracking};
+use crate::net::resp::{Args, Reply, encode_bulk};
 use crate::node::cluster::digests::DigestSample;
 use crate::node::raft_core::Raft;
 use crate::psync::Primary;
-use crate::pubsub::{PubSub, each_change};
-use crate::resp::{Args, Reply, encode_bulk};
 use crate::rt::mesh::{Mesh, Outbox};
-use crate::session::Session;
 use crate::shard::{Caller, Delivery, Forward, Host, ShardMessage, WaiterId};
-use crate::slot::SlotRange;
-use crate::tracking::{self, ClientRef, Tracking};
-use crate::value::Digest;
 
 use super::message::{Mailbox, Message, Replies};
 use super::monitors::Monitors;

@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
+use crate::base::slot::SlotRange;
 use crate::catalog::Catalog;
+use crate::command::session::Session;
 use crate::command::{Route, Sha, Spec};
 use crate::node::groups::Routes;
 use crate::node::groups::usage::{CoreUses, Usage, Use};
-use crate::session::Session;
 use crate::shard::Forward;
-use crate::slot::SlotRange;
 
 /// New scripts that a core remembers until its catalog has them.
 const NEW_SCRIPTS_MAX: usize = 16;

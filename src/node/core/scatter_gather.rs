@@ -5,12 +5,16 @@ use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 
-use crate::client::SourceLinkStatus;
-use crate::config::Name;
-use crate::eventual::{self, ReplicaStats};
-use crate::metrics::{
+use crate::base::config::Name;
+use crate::base::metrics::{
     AclLogEntry, CoreMetrics, Histogram, KeyspaceInfo, PersistenceInfo, SlowEntry,
 };
+use crate::client::SourceLinkStatus;
+use crate::command::session::Redirect;
+use crate::features::eventual::{self, ReplicaStats};
+use crate::features::pubsub::{ChannelCounts, PeerResponder, Query, SubscriptionStats};
+use crate::features::tracking::TrackingStats;
+use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::cluster::sentinel::SentinelQuery;
@@ -18,11 +22,7 @@ use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{Change, ClusterView};
 use crate::node::raft_core::Save;
 use crate::psync::{ReplicaView, Started, SyncRequest};
-use crate::pubsub::{ChannelCounts, PeerResponder, Query, SubscriptionStats};
-use crate::resp::Error;
 use crate::rt::mesh::Outbox;
-use crate::session::Redirect;
-use crate::tracking::TrackingStats;
 
 use super::admission::Pause;
 use super::message::{Mailbox, Message};

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use crate::changes::FeedWriter;
+use crate::features::changes::FeedWriter;
+use crate::features::pubsub;
+use crate::features::tracking::Trackers;
 use crate::node::groups::usage::Usage;
 use crate::node::order::memory_usage::MemoryUsage;
 use crate::psync::HasReplicas;
-use crate::pubsub;
 use crate::rt::Backend;
 use crate::shard::Fences;
-use crate::tracking::Trackers;
 
 use super::user_source::UserFile;
 

@@ -3,9 +3,9 @@
 //!
 //! Keys that exist throughout the scan are seen exactly once. Keys added or removed during it may be missed.
 
-use crate::limits::SLOT_SCAN_KEYS;
+use crate::base::limits::SLOT_SCAN_KEYS;
+use crate::base::slot::slot_of;
 use crate::shard::Shard;
-use crate::slot::slot_of;
 
 use super::outbox::Outboxes;
 use super::scatter_gather::{CoreResponse, ScatterGather};

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::acl::Users;
+use crate::base::clock;
+use crate::base::limits::{USERS_SAVE_HOLD_MS, USERS_SAVE_RETRY_MS};
 use crate::catalog::Catalog;
 use crate::catalog::saved_users::SavedUsers;
-use crate::clock;
 use crate::command::users;
-use crate::limits::{USERS_SAVE_HOLD_MS, USERS_SAVE_RETRY_MS};
+use crate::data::acl::Users;
 use crate::rt;
 
 /// The saved users, as the cores of a node share them.

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::limits::{
+use crate::base::limits::{
     BATCH_INDEXES_MAX, ENTRY_BYTES_SOFT, ITERATION_WRITES_MAX, SUBMITTED_BYTES_MAX,
 };
 use crate::node::order::entry::HEAD_BYTES;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use crossbeam::channel::unbounded;
 
+use crate::base::config::Config;
+use crate::base::layout::Layout;
+use crate::base::limits::{CROSS_SHARD_KEY_NS, ITERATION_BUDGET_NS};
+use crate::base::slot::{shard_of, slot_of};
 use crate::command::{by_name, mutation};
-use crate::config::Config;
-use crate::layout::Layout;
-use crate::limits::{CROSS_SHARD_KEY_NS, ITERATION_BUDGET_NS};
 use crate::node::*;
 use crate::rt::Doorbell;
 use crate::rt::mesh::mesh;
 use crate::shard::{Delivery, Part, Shard};
-use crate::slot::{shard_of, slot_of};
 
 use super::engine_tests::NoClients;
 

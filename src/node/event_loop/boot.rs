@@ -30,14 +30,11 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
 
+use crate::base::config::Config;
+use crate::base::error::{Fatal, advice};
+use crate::base::layout::Layout;
 use crate::catalog;
-use crate::changes::FeedWriter;
-use crate::checkpoint::Store;
-use crate::config::Config;
-use crate::error::{Fatal, advice};
-use crate::layout::Layout;
-use crate::log;
-use crate::log::directory::DirectoryLock;
+use crate::features::changes::FeedWriter;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::message::Message;
@@ -49,6 +46,9 @@ use crate::node::raft_core::{
 use crate::rt::mesh::{Mesh, mesh};
 use crate::rt::{self, CoreThread, Doorbell, Ring, Runtime};
 use crate::shard::Shard;
+use crate::storage::checkpoint::Store;
+use crate::storage::log;
+use crate::storage::log::directory::DirectoryLock;
 
 use super::front::Front;
 use super::main_task::Core;

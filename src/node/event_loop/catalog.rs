@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use crate::acl::User;
 use crate::catalog::Catalog;
 use crate::client::{Client, Clients};
+use crate::command::session::Role;
 use crate::command::{CATALOG, mutation, users};
+use crate::data::acl::User;
+use crate::net::resp::{Error, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
-use crate::resp::{Error, encode_error};
-use crate::session::Role;
 use crate::shard::{UnblockReason, WaiterId};
 
 const WRONG_PASSWORD: Error =

@@ -5,27 +5,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crossbeam::channel::unbounded;
 
-use crate::checkpoint::{Origin, Store};
-use crate::client::{Client, ClientView, Clients, Flow, Wait};
-use crate::command::{by_name, mutation};
-use crate::config::{Config, Name};
-use crate::error::Unavailable;
-use crate::layout::Layout;
-use crate::limits::{
+use crate::base::config::{Config, Name};
+use crate::base::error::Unavailable;
+use crate::base::layout::Layout;
+use crate::base::limits::{
     EXPIRE_SCAN_KEYS, OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX,
 };
-use crate::metrics::Counters;
+use crate::base::metrics::Counters;
+use crate::base::slot::slot_of;
+use crate::client::{Client, ClientView, Clients, Flow, Wait};
+use crate::command::session::Watched;
+use crate::command::{by_name, mutation};
+use crate::data::value::{Text, Value};
+use crate::net::resp::{Args, OwnedArgs, Span};
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
 use crate::node::*;
-use crate::resp::{Args, OwnedArgs, Span};
 use crate::rt::mesh::mesh;
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
-use crate::session::Watched;
 use crate::shard::{BatchOrigin, Delivery, Part, Shard};
-use crate::slot::slot_of;
-use crate::value::{Text, Value};
+use crate::storage::checkpoint::{Origin, Store};
 
 pub struct NoClients;
 

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::base::error::Unavailable;
+use crate::base::metrics::Stage;
+use crate::base::slot::ShardSet;
 use crate::client::{Clients, Commands, INTERNAL_CLIENT};
 use crate::command::mutation;
-use crate::error::Unavailable;
-use crate::keyspace::PREFETCH_BATCH;
-use crate::metrics::Stage;
+use crate::data::keyspace::PREFETCH_BATCH;
+use crate::net::resp::{Error, encode, encode_error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::{Message, Replies};
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
@@ -16,9 +18,7 @@ use crate::node::order::proxy::ProxyReplies;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::raft_core::Raft;
 use crate::node::raft_status::NodeStatus;
-use crate::resp::{Error, encode, encode_error};
 use crate::shard::{BatchOrigin, Delivery, Host, Shard, ShardMessage, UnblockReason};
-use crate::slot::ShardSet;
 
 impl Engine {
     /// Handles messages from other cores and from the log. Returns whether there were any.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
+use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
 use crate::rt::{self, Completion, Parker, Ring, allocator, blocking, preempt};
 

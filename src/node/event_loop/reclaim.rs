@@ -3,17 +3,17 @@
 //! The leader's shards choose the keys, and the log removes them. Followers report their clients' reads to the leader,
 //! for the LRU and LFU policies.
 
+use crate::base::limits::{DATABASES, DEFRAG_BYTES_MIN};
+use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::Commands;
 use crate::command::{EXPIRE, TOUCH, mutation};
-use crate::keyspace::Victims;
-use crate::limits::{DATABASES, DEFRAG_BYTES_MIN};
+use crate::data::keyspace::Victims;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 use crate::shard::{Caller, Shard};
-use crate::slot::{SLOTS, shard_of, slot_of};
 
 /// Defragmentation runs when wasted memory exceeds 1/16 of the memory in use.
 const DEFRAG_WASTE_DIVISOR: u64 = 16;

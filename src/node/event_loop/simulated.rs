@@ -9,16 +9,16 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, unbounded};
 use futures::future::select;
 
+use crate::base::config::{Config, Recovery};
+use crate::base::error::Fatal;
+use crate::base::layout::Layout;
+use crate::base::slot::SlotRange;
 pub use crate::catalog::{Decision, Handover};
-use crate::checkpoint::{CheckpointDb, Store};
 use crate::client::Clients;
 use crate::command::handover::{ABORT, GIVE};
 use crate::command::mutation;
-use crate::config::{Config, Recovery};
-use crate::error::Fatal;
-use crate::layout::Layout;
-use crate::log::Log;
-use crate::log::meta::{Meta, MetaDisk};
+use crate::data::value::Digest;
+use crate::net::resp::parse_int;
 use crate::node::cluster::membership::Cluster;
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
@@ -27,12 +27,12 @@ use crate::node::core::shared::Shared;
 use crate::node::order::entry;
 use crate::node::raft_core::{PersistentState, SEED, recover_on, start_raft_on};
 use crate::raft::{ChangeError, Group, State};
-use crate::resp::parse_int;
 use crate::rt::mesh::mesh;
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::Shard;
-use crate::slot::SlotRange;
-use crate::value::Digest;
+use crate::storage::checkpoint::{CheckpointDb, Store};
+use crate::storage::log::Log;
+use crate::storage::log::meta::{Meta, MetaDisk};
 
 /// Interval of periodic work, as in `main_task`.
 const TICK_MS: u64 = 100;
@@ -289,7 +289,10 @@ pub fn decisions(payload: &[u8]) -> Vec<(Handover, Decision)> {
 pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Result<String, Fatal> {
     let store = Arc::new(Store::on(disks.checkpoint_db));
     let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
-    let (version, slots) = (crate::catalog::version::NEWEST, crate::slot::SlotRange::ALL);
+    let (version, slots) = (
+        crate::catalog::version::NEWEST,
+        crate::base::slot::SlotRange::ALL,
+    );
     recover_on(config, storage, recovery, version, slots).await
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::clock;
-use crate::limits::INLINE_SYNC_COOLDOWN_MS;
-use crate::metrics::Stage;
+use crate::base::clock;
+use crate::base::limits::INLINE_SYNC_COOLDOWN_MS;
+use crate::base::metrics::Stage;
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::raft_core::Raft;
@@ -80,7 +80,7 @@ impl Engine {
         else {
             return;
         };
-        let name = crate::escape::field(self.config.sentinel_master_name());
+        let name = crate::base::escape::field(self.config.sentinel_master_name());
         let message = format!(
             "{name} {} {} {} {}",
             before.host, before.port, now.host, now.port

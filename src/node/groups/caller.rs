@@ -8,7 +8,7 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GossipCaller {

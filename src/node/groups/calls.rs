@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
-use crate::clock;
-use crate::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::base::clock;
+use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::order::proxy::decode_replies;

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::base::limits::{GOSSIP_MS, SPLIT_DECISION_MS, SPLIT_WAIT_MS};
 use crate::catalog::{Decision, Handover};
-use crate::clock;
 use crate::command::handover::{ABORT, GIVE, OWN};
 use crate::command::mutation;
-use crate::error::Unavailable;
-use crate::limits::{GOSSIP_MS, SPLIT_DECISION_MS, SPLIT_WAIT_MS};
+use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::raft::{ChangeError, Destination, MemberState};
-use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
 use super::fence::START_EMPTY;

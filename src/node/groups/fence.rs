@@ -6,10 +6,10 @@
 use std::io;
 use std::rc::Rc;
 
-use crate::error::Fatal;
-use crate::log::meta::Meta;
+use crate::base::error::Fatal;
 use crate::raft::{epoch_of, group_of};
 use crate::rt;
+use crate::storage::log::meta::Meta;
 
 use super::Groups;
 use super::caller::GossipCaller;

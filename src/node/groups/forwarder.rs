@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::address::NodeAddress;
-use crate::config::Durability;
-use crate::error::Unavailable;
-use crate::limits::{
+use crate::base::address::NodeAddress;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::base::limits::{
     BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
     FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_DEPOSED_MS, FORWARD_TIMEOUT_MS,
 };
+use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::order::proxy::Request;
 use crate::shard::{Caller, Forward};
-use crate::slot::{Placement, SlotRange};
 
 const ABORTED: &str = "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
 

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::config::Durability;
-use crate::limits::{BATCH_TIMEOUT_MS, FORWARD_DEPOSED_MS};
+use crate::base::config::Durability;
+use crate::base::limits::{BATCH_TIMEOUT_MS, FORWARD_DEPOSED_MS};
+use crate::base::slot::Placement;
+use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
-use crate::resp::Protocol;
 use crate::shard::{Caller, Forward};
-use crate::slot::Placement;
 
 use super::forwarder::{Forwarder, Outcome};
 

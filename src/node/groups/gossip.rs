@@ -17,11 +17,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use futures::future::join_all;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::clock;
+use crate::base::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
 use crate::catalog::Decision;
-use crate::clock;
-use crate::limits::{GOSSIP_MS, GOSSIP_TIMEOUT_MS};
-use crate::log::meta::Meta;
 use crate::node::cluster::group_map::{self, GroupMap};
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
@@ -29,6 +28,7 @@ use crate::node::cluster::topology::{GroupView, Topology};
 use crate::node::cluster::view::{MemberView, address_of};
 use crate::raft::{CallError, MemberState, display_term};
 use crate::rt::{self, net};
+use crate::storage::log::meta::Meta;
 
 use super::caller::GossipCaller;
 use super::{GROUPS, Groups, TaskLock, ok_response};
@@ -224,7 +224,7 @@ impl Groups {
 
     fn has_local_report(&self) -> bool {
         let slots = self.catalog.borrow().slots();
-        (1..crate::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
+        (1..crate::base::slot::SLOTS).contains(&slots.count()) && slots.start == self.group().id()
     }
 
     /// Serves a request for reports. A caller that may be superseded, or may have missed a split, gets the whole map.

@@ -10,9 +10,9 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
+use crate::base::limits::SPLIT_WAIT_MS;
 use crate::catalog::{Catalog, Handover, version};
 use crate::command::handover::{CEDE, GIVE};
-use crate::limits::SPLIT_WAIT_MS;
 use crate::raft::{ChangeError, Destination, MemberState};
 use crate::rt;
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::join_all;
 
+use crate::base::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::catalog::{Change, version};
 use crate::command::group_split;
 use crate::command::handover::OUTRANK;
-use crate::limits::{BATCH_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
+use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
 use super::{DIFFERENCE, Groups, MIRROR, POLL, ok_response};

@@ -60,18 +60,18 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::catalog::{Catalog, Handover};
 use crate::command::{by_id, mutation};
-use crate::config::Durability;
-use crate::error::Unavailable;
+use crate::net::resp::Protocol;
+use crate::net::resp::owned::Reply;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::Gate;
 use crate::node::order::proxy::{Request, decode_replies};
 use crate::raft::{CallError, ChangeError, Group};
-use crate::resp::Protocol;
-use crate::resp::owned::Reply;
 use crate::rt::{self, net};
 
 use caller::GossipCaller;
@@ -268,7 +268,10 @@ impl Groups {
             .and_then(decode_replies)
             .ok_or(Unavailable::NoLeader)?
             .1;
-        match replies.first().and_then(|reply| crate::resp::parse(reply)) {
+        match replies
+            .first()
+            .and_then(|reply| crate::net::resp::parse(reply))
+        {
             Some(Reply::Error(reason)) => Err(ChangeError::Timeout(reason)),
             Some(reply) => Ok(reply),
             None => Err(Unavailable::NoLeader.into()),
@@ -370,7 +373,8 @@ impl Partitioner for Groups {
 
     fn lacks_groups(&self) -> bool {
         let map = self.cluster.map.borrow();
-        let has_split = self.catalog().slots().count() < crate::slot::SLOTS || !map.is_empty();
+        let has_split =
+            self.catalog().slots().count() < crate::base::slot::SLOTS || !map.is_empty();
         has_split && map.has_gap()
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, Member, MemberState};

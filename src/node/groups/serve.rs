@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{LocalBoxFuture, ready};
 
+use crate::base::error::Unavailable;
+use crate::base::limits::WAIT_ROUND_MS;
 use crate::command::{EXEC, Flags, by_id, custom, mutation, queued_command};
-use crate::error::Unavailable;
-use crate::limits::WAIT_ROUND_MS;
+use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::order::proxy::{ALL, Request, decode_replies};
-use crate::resp::Error;
 
 use super::{Groups, ok_response};
 

@@ -8,19 +8,19 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::catalog::{Catalog, Handover, version};
-use crate::command::group_split::WEIGH;
-use crate::error::Unavailable;
-use crate::limits::{
+use crate::base::error::Unavailable;
+use crate::base::limits::{
     CAUGHT_UP_ENTRIES_MAX, DIGESTS_RETAINED, FORWARD_BACKOFF_MS_MAX, GOSSIP_MS, SPLIT_WAIT_MS,
 };
+use crate::base::slot::{SLOTS, SlotRange};
+use crate::catalog::{Catalog, Handover, version};
+use crate::command::group_split::WEIGH;
+use crate::net::resp::owned::Reply;
 use crate::node::cluster::digests::DigestSample;
 use crate::node::cluster::membership::Partitioner;
 use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, EPOCH_MAX, Member};
-use crate::resp::owned::Reply;
 use crate::rt;
-use crate::slot::{SLOTS, SlotRange};
 
 use super::Groups;
 use super::walk::Walk;

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes};
 use futures::future::{LocalBoxFuture, join_all, ready};
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::limits::{BATCH_TIMEOUT_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
 use crate::catalog::Change;
-use crate::limits::{BATCH_TIMEOUT_MS, GOSSIP_MS, SURVEY_LISTEN_MS, SURVEY_MS_MAX};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::probe::{HelloResponse, hello};
 use crate::node::cluster::rpc;

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 
+use crate::base::error::Unavailable;
+use crate::base::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::base::slot::SlotRange;
 use crate::catalog::version;
 use crate::command::group_split::{ALLOW_DROP, DROP, DROPPED};
-use crate::error::Unavailable;
-use crate::limits::{DROP_POLL_MS, GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
+use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
 use crate::raft::{ChangeError, MemberState};
-use crate::resp::owned::Reply;
 use crate::rt::{self, net};
-use crate::slot::SlotRange;
 
 use super::walk::Walk;
 use super::{CLEAN_SLOTS, Groups, ok_response};

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::clock;
-use crate::limits::{INCOMPATIBLE_NAMES_MAX, INCOMPATIBLE_USE_WINDOW_MS};
-use crate::metrics::Fields;
-use crate::slot::SlotRange;
-use crate::sync::Mutex;
+use crate::base::clock;
+use crate::base::limits::{INCOMPATIBLE_NAMES_MAX, INCOMPATIBLE_USE_WINDOW_MS};
+use crate::base::metrics::Fields;
+use crate::base::slot::SlotRange;
+use crate::base::sync::Mutex;
 
 /// The ways in which a split affects a command.
 #[derive(Clone, Copy)]

@@ -1,7 +1,7 @@
 //! A walk over the whole keyspace, in slices that take about a millisecond each.
 
-use crate::keyspace::OrderSlice;
-use crate::limits::WALK_KEYS_MAX;
+use crate::base::limits::WALK_KEYS_MAX;
+use crate::data::keyspace::OrderSlice;
 
 /// Makes the first slice small with any number of keys.
 const PREFIX_BITS_INITIAL: u8 = 20;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::clock;
-use crate::error::Unavailable;
-use crate::limits::{
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::base::limits::{
     DELIVERIES_WAITING_MAX, ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, ENTRY_BYTES_SOFT,
     ENTRY_PARTS_MAX,
 };

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::legacy;
+use crate::base::legacy;
 
 const VERSION: u8 = 2;
 

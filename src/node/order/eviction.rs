@@ -11,12 +11,14 @@
 //!
 //! Not done here: how a shard selects candidates (`keyspace::Victim`), and which limit applies (`raft_core`).
 
-use crate::clock;
+use crate::base::clock;
+use crate::base::limits::{
+    DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS,
+};
+use crate::base::slot::slot_of;
 use crate::command::{EVICT, mutation};
-use crate::keyspace::{Victim, Victims};
-use crate::limits::{DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS};
+use crate::data::keyspace::{Victim, Victims};
 use crate::rt::memory;
-use crate::slot::slot_of;
 
 use super::memory_usage::MemoryUsage;
 use super::sequencer::Sequencer;

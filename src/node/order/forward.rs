@@ -8,7 +8,7 @@
 //!
 //! **Loss of the leader.** A batch in flight is then in doubt, and no later batch is sent. Applying an entry of a later
 //! term resolves the doubt, because terms in a log never decrease. Either the batch has been applied by then, or it
-//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::limits::BATCH_TIMEOUT_MS) without
+//! never will be and is sent to the new leader. After [`BATCH_TIMEOUT_MS`](crate::base::limits::BATCH_TIMEOUT_MS) without
 //! an outcome, its clients get `-UNCERTAIN`.
 //!
 //! **A linearizable read.** A *round* requests one read index from the leader for all waiting reads. One round runs at
@@ -20,10 +20,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
-use crate::clock;
-use crate::config::Durability;
-use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::base::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
 use crate::node::raft_status::RaftRole;
 
 use super::entry::{BatchId, EntryWriter};

@@ -5,7 +5,7 @@
 
 use futures::channel::oneshot;
 
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::group_of;
 
 use super::entry;

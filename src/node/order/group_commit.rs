@@ -14,8 +14,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock::moving_average;
-use crate::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
+use crate::base::clock::moving_average;
+use crate::base::limits::{DISTANT_QUORUM_US_MIN, ENTRIES_PIPELINED_MAX};
 
 /// The next entry waits for more commands for at most the average entry latency divided by this.
 const DELAY_DIVISOR: u32 = 2;

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clock;
-use crate::limits::{CLOCK_POLL_MS, CLOCK_SKEW_MS_MIN};
+use crate::base::clock;
+use crate::base::limits::{CLOCK_POLL_MS, CLOCK_SKEW_MS_MIN};
 
 use super::sequencer::Sequencer;
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crossbeam::utils::CachePadded;
 
-use crate::keyspace::{Database, Keyspace};
+use crate::data::keyspace::{Database, Keyspace};
 use crate::rt::memory;
 
 /// One node's memory usage. Clones share it.

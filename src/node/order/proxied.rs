@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 use futures::channel::oneshot;
 
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::base::limits::PEER_RESPONSE_BYTES_MAX;
 use crate::command::{by_id, durability_floor, mutation};
-use crate::config::Durability;
-use crate::error::Unavailable;
-use crate::limits::PEER_RESPONSE_BYTES_MAX;
-use crate::resp::{Error, Protocol, encode_error};
+use crate::net::resp::{Error, Protocol, encode_error};
 use crate::shard::{BatchOrigin, Caller};
 
 use super::entry::HEAD_BYTES;

@@ -26,13 +26,13 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::clock;
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
+use crate::base::limits::{ENTRY_BYTES_SOFT, FORWARD_DEPOSED_MS, FORWARD_RETRY_MS};
 use crate::command::{by_id, mutation};
-use crate::config::Durability;
-use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, FORWARD_DEPOSED_MS, FORWARD_RETRY_MS};
+use crate::net::resp::Protocol;
 use crate::node::raft_status::RaftRole;
-use crate::resp::Protocol;
 use crate::shard::Caller;
 
 use super::queue::{Batch, BatchState};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::REPLICATE_BYTES_MAX;
+use crate::base::limits::REPLICATE_BYTES_MAX;
 use crate::shard::BatchOrigin;
 
 use super::entry::{self, BatchId, EntryWriter, HEAD_BYTES};

@@ -27,20 +27,20 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::checkpoint::{ChunkSink, SnapshotReader};
-use crate::clock;
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::base::limits::{DELIVERIES_WAITING_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
 use crate::command::group_split::{ACQUIRE, RELEASE};
 use crate::command::handover::{AWAIT, FREEZE};
+use crate::command::lua;
 use crate::command::{Rng, mutation};
-use crate::error::Unavailable;
-use crate::keyspace::OrderSlice;
-use crate::limits::{DELIVERIES_WAITING_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
-use crate::log::Position;
-use crate::lua;
+use crate::data::keyspace::OrderSlice;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{Split, group_of};
 use crate::rt::Parker;
 use crate::shard::{BatchOrigin, Delivery, Part};
+use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
+use crate::storage::log::Position;
 
 use super::batching::count_requests;
 use super::entry;

@@ -7,13 +7,13 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use bytes::Bytes;
 use futures::channel::oneshot;
 
+use crate::base::error::Unavailable;
+use crate::base::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::command::Rng;
-use crate::error::Unavailable;
-use crate::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
-use crate::log::Position;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::shard::BatchOrigin;
+use crate::storage::log::Position;
 
 use super::entry::{self, HEAD_BYTES};
 use super::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};

@@ -5,15 +5,17 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use futures::channel::oneshot;
 
+use crate::base::error::Unavailable;
+use crate::base::limits::{
+    ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS,
+};
 use crate::command::{by_name, mutation};
-use crate::error::Unavailable;
-use crate::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS};
-use crate::log::Position;
+use crate::net::resp::Protocol;
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
-use crate::resp::Protocol;
 use crate::rt::{Doorbell, Parker};
 use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
+use crate::storage::log::Position;
 
 use super::entry::{self, BatchId, HEAD_BYTES};
 use super::forward::{ForwardOutcome, ForwardResponder, ForwardedBatch};
@@ -236,7 +238,7 @@ fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
     let lost = state.take_forward().unwrap();
     state.on_forward_done(lost.call, &ForwardOutcome::Unknown, 2);
     state.submit(batch(16), 2);
-    let now_ms = 2 * crate::limits::BATCH_TIMEOUT_MS;
+    let now_ms = 2 * crate::base::limits::BATCH_TIMEOUT_MS;
     state.fragment_ms = now_ms;
     state.check_timeouts(now_ms);
     assert!(matches!(
@@ -587,7 +589,7 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
         state.polled_ms = now_ms;
         match client {
             Some(client) => state.submit(write(client), now_ms),
-            None => state.digest_due = crate::keyspace::OrderSlice::of_code(0),
+            None => state.digest_due = crate::data::keyspace::OrderSlice::of_code(0),
         }
         state.build_entry(0).unwrap().1
     };

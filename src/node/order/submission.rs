@@ -1,7 +1,7 @@
 //! The unit in which a core submits commands to the sequencer.
 
 use crate::client::INTERNAL_CLIENT;
-use crate::resp::Protocol;
+use crate::net::resp::Protocol;
 use crate::shard::{BatchOrigin, Caller, Plan, Routing};
 
 use super::entry::HEAD_BYTES;

@@ -1,7 +1,7 @@
 //! Timeouts of queued batches, and the errors that their clients get.
 
-use crate::error::Unavailable;
-use crate::limits::{
+use crate::base::error::Unavailable;
+use crate::base::limits::{
     BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX,
     SCRIPT_POLL_LEADER_MS,
 };

@@ -8,13 +8,13 @@ use futures::channel::oneshot;
 use futures::stream::{self, StreamExt};
 use tempfile::TempDir;
 
-use crate::checkpoint::Store;
-use crate::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
-use crate::log::Position;
+use crate::base::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
 use crate::node::order::sequencer::{Outgoing, Sequencer};
 use crate::raft::{Applier, CheckpointMeta};
 use crate::rt::net::run_test;
 use crate::rt::{self, Doorbell, Parker};
+use crate::storage::checkpoint::Store;
+use crate::storage::log::Position;
 
 use super::StateMachine;
 

@@ -15,7 +15,9 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 
-use crate::limits::{APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES};
+use crate::base::limits::{
+    APPLY_BACKLOG_BYTES_MAX, APPLY_ENTRY_BYTES_MAX, APPLY_ENTRY_OVERHEAD_BYTES,
+};
 use crate::rt;
 
 /// Committed entries that some shard has not applied.

@@ -11,16 +11,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::disk;
+use crate::base::error::Fatal;
+use crate::base::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
+use crate::base::slot::SlotRange;
 use crate::catalog::{Catalog, Change, directory, version, version_of_setting};
-use crate::clock;
 use crate::command::ConfiguredUsers;
-use crate::config::Config;
-use crate::disk;
-use crate::error::Fatal;
-use crate::limits::{VERSION_POLL_MS, VERSION_SAVE_RETRY_MS};
 use crate::node::raft_status::{Proposer, RaftRole};
 use crate::rt;
-use crate::slot::SlotRange;
 
 use super::Raft;
 

@@ -10,8 +10,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::error::Unavailable;
-use crate::limits::DISK_STALL_MS;
+use crate::base::error::Unavailable;
+use crate::base::limits::DISK_STALL_MS;
 use crate::node::cluster::membership::Cluster;
 use crate::node::cluster::rpc::Rpc;
 use crate::raft::{Group, Role};

@@ -9,7 +9,7 @@
 
 use std::cell::Cell;
 
-use crate::limits::{
+use crate::base::limits::{
     CHECKPOINT_NO_SPACE_RETRY_MS, CHECKPOINT_RESERVE_BYTES, LOG_RESERVE_BYTES, LOG_STEP_BYTES_MIN,
     LOG_STEP_FREE_DIVISOR,
 };

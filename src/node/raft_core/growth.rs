@@ -71,15 +71,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::checkpoint::Store;
-    use crate::clock;
-    use crate::keyspace::{Keyspace, Slice};
-    use crate::log::Position;
+    use crate::base::clock;
+    use crate::data::keyspace::{Keyspace, Slice};
     use crate::node::Sequencer;
     use crate::node::order::sequencer::Outgoing;
     use crate::raft::Applier;
     use crate::rt::net::run_test;
     use crate::rt::{self, Doorbell, Parker};
+    use crate::storage::checkpoint::Store;
+    use crate::storage::log::Position;
 
     const LOG_BYTES_MAX: u64 = 1000;
 

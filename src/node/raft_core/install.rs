@@ -24,10 +24,10 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::stream::{self, Stream, StreamExt};
 
-use crate::checkpoint::{Import, Origin};
-use crate::limits::CHECKPOINT_REOPEN_MS;
+use crate::base::limits::CHECKPOINT_REOPEN_MS;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
 use crate::rt;
+use crate::storage::checkpoint::{Import, Origin};
 
 use super::state_machine::StateMachine;
 

@@ -7,22 +7,22 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::Store;
-use crate::checkpoint::tests::crash_copy;
+use crate::base::metrics::Timing;
+use crate::base::slot::slot_of;
 use crate::command::{Listener, Spec, by_name, mutation};
-use crate::keyspace::OrderSlice;
-use crate::metrics::Timing;
+use crate::data::keyspace::OrderSlice;
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Reply};
 use crate::node::Sequencer;
 use crate::node::order::entry::HEAD_BYTES;
 use crate::node::order::sequencer::Outgoing;
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::raft::tests::{Lan, MemoryLog, MemoryVotes, start_on};
 use crate::raft::{Applier, Group, GroupOptions, Member};
-use crate::resp::{Args, Reply};
 use crate::rt::{self, Doorbell, Parker};
 use crate::shard::{Caller, CaptureStep, Host, Shard, ShardMessage, WaiterId};
-use crate::slot::slot_of;
-use crate::value::Digest;
+use crate::storage::checkpoint::Store;
+use crate::storage::checkpoint::tests::crash_copy;
 
 use super::state_machine::StateMachine;
 
@@ -127,7 +127,7 @@ impl Running {
         let stopped = self.stopped.clone();
         rt::spawn(async move {
             while !stopped.get() {
-                sequencer.propose(&group, crate::clock::monotonic_ms());
+                sequencer.propose(&group, crate::base::clock::monotonic_ms());
                 let mut outgoing = Vec::new();
                 while let Some(next) = sequencer.next_outgoing() {
                     outgoing.push(next);

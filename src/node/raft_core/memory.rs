@@ -6,10 +6,10 @@
 
 use std::cell::Cell;
 
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::limits::{SPLIT_ADVICE_PERCENT, VERSION_POLL_MS};
 use crate::catalog::{Catalog, Change};
-use crate::clock;
-use crate::config::Config;
-use crate::limits::{SPLIT_ADVICE_PERCENT, VERSION_POLL_MS};
 use crate::node::raft_status::RaftRole;
 use crate::rt::memory;
 

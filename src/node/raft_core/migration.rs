@@ -1,4 +1,4 @@
-//! Opens a log that starts with legacy records ([`crate::legacy`]).
+//! Opens a log that starts with legacy records ([`crate::base::legacy`]).
 //!
 //! The log is not rewritten. The meta store records where the legacy records end, and they are converted
 //! when read. That end is recorded before the vote is converted: the legacy release refuses the new
@@ -12,13 +12,13 @@ use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
 
+use crate::base::error::Fatal;
+use crate::base::legacy;
+use crate::base::legacy::raft::{LOG_END_KEY, VOTE_KEY};
 use crate::catalog::{directory, version};
-use crate::error::Fatal;
-use crate::legacy;
-use crate::legacy::raft::{LOG_END_KEY, VOTE_KEY};
-use crate::log::meta::Meta;
-use crate::log::{Done, Log, Position, Record, forward_to_log};
 use crate::rt::failpoint;
+use crate::storage::log::meta::Meta;
+use crate::storage::log::{Done, Log, Position, Record, forward_to_log};
 
 /// Migrates the vote, and wraps `log` if it holds legacy records.
 ///
@@ -139,8 +139,8 @@ impl Log for LegacyLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::{self, Backend, Options};
     use crate::rt::file::run_test;
+    use crate::storage::log::{self, Backend, Options};
 
     fn position(index: u64) -> Position {
         Position {

@@ -51,23 +51,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock;
-use crate::config::Config;
-use crate::error::Unavailable;
-use crate::limits::{
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::error::Unavailable;
+use crate::base::limits::{
     ALL_VOTERS_TIMEOUT_MS, LOG_RECENT_BYTES_MAX, LOG_RECENT_BYTES_MIN, WITNESS_LOG_BYTES,
 };
-use crate::log::{Log, Position};
-use crate::lua;
-use crate::metrics::PersistenceInfo;
+use crate::base::metrics::PersistenceInfo;
+use crate::command::lua;
+use crate::features::pubsub::Relay;
 use crate::node::cluster::cluster_id::ClusterId;
 use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::Cluster;
 use crate::node::groups::Groups;
 use crate::node::order::sequencer::Sequencer;
-use crate::pubsub::Relay;
 use crate::raft::{Group, Member, group_of};
 use crate::rt;
+use crate::storage::log::{Log, Position};
 
 use super::cluster::acks::{AckRequirement, AckTarget, Acks};
 use super::raft_status::{Degradation, NodeStatus, Proposer, RaftRole, RaftStatus, StatusChange};

@@ -16,15 +16,11 @@ use std::sync::Arc;
 
 use futures::future::{join, join_all};
 
-use crate::backup_store::parse_slots;
+use crate::base::clock;
+use crate::base::config::{Config, Recovery};
+use crate::base::error::{Fatal, WITHHELD_VOTE};
+use crate::base::slot::SlotRange;
 use crate::catalog;
-use crate::checkpoint::Store;
-use crate::clock;
-use crate::config::{Config, Recovery};
-use crate::error::{Fatal, WITHHELD_VOTE};
-use crate::log::Position;
-use crate::log::directory::DirectoryLock;
-use crate::log::meta::Meta;
 use crate::node::cluster::membership::{self, generate_id};
 use crate::node::cluster::probe::{self, LogEnd};
 use crate::node::cluster::withheld_vote;
@@ -32,7 +28,11 @@ use crate::node::groups::{STORED_MAP, fence};
 use crate::node::order::entry;
 use crate::raft::{CheckpointMeta, Member, SurvivorState, Transport, display_term};
 use crate::rt::{Doorbell, Runtime, backend};
-use crate::slot::SlotRange;
+use crate::storage::backup_store::parse_slots;
+use crate::storage::checkpoint::Store;
+use crate::storage::log::Position;
+use crate::storage::log::directory::DirectoryLock;
+use crate::storage::log::meta::Meta;
 
 use super::migration::migrate;
 use super::recover_group::GroupRecovery;

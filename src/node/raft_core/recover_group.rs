@@ -11,15 +11,15 @@ use std::iter::once;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::clock;
+use crate::base::config::{Config, Recovery};
+use crate::base::limits::{RECOVERY_EPOCHS, RECOVERY_OFFSETS};
+use crate::base::slot::SlotRange;
 use crate::catalog::{Change, Handover, version};
-use crate::clock;
 use crate::command::group_split::RELEASE;
 use crate::command::handover::{ADOPT, BECOME, CEDE, OUTRANK, OWN, RECOVERED};
 use crate::command::{CATALOG, mutation};
-use crate::config::{Config, Recovery};
-use crate::limits::{RECOVERY_EPOCHS, RECOVERY_OFFSETS};
-use crate::log::meta::Meta;
 use crate::node::cluster::cluster_id;
 use crate::node::cluster::view::MemberView;
 use crate::node::groups::stored_map;
@@ -28,7 +28,7 @@ use crate::node::order::entry::{self, EntryWriter};
 use crate::raft::{
     Destination, EPOCH_MAX, Member, RecoveryPlan, SurvivorState, Transport, epoch_of, group_of,
 };
-use crate::slot::SlotRange;
+use crate::storage::log::meta::Meta;
 
 /// A group that is being recovered, and the other groups' reports.
 pub struct GroupRecovery {

@@ -2,10 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 
-use crate::clock;
-use crate::config::Config;
-use crate::error::WITHHELD_VOTE;
-use crate::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::error::WITHHELD_VOTE;
+use crate::base::limits::{CLOCK_SKEW_WARN_MS, WITHHELD_VOTE_WARN_MS};
 use crate::node::cluster::conditions::{Conditions, Transition};
 use crate::node::cluster::event_log::{EventLog, RaftSample};
 use crate::raft::Role;

@@ -4,9 +4,9 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use crate::checkpoint::Store;
 use crate::psync::Checkpoints;
 use crate::rt;
+use crate::storage::checkpoint::Store;
 
 use super::Raft;
 

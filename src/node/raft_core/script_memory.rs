@@ -5,12 +5,12 @@
 
 use std::cell::Cell;
 
-use crate::catalog::{Catalog, Change, version};
-use crate::limits::{
+use crate::base::limits::{
     SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_MEMORY_CAP_BYTES_MIN, SCRIPT_MEMORY_FITTED_BYTES_MIN,
     SCRIPT_SPARE_MEMORY_DIVISOR,
 };
-use crate::lua;
+use crate::catalog::{Catalog, Change, version};
+use crate::command::lua;
 use crate::rt::memory;
 
 use super::Raft;

@@ -10,16 +10,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{Either, LocalBoxFuture, select};
 
-use crate::address::NodeAddress;
-use crate::checkpoint::Store;
-use crate::config::{Config, LogBackend};
-use crate::discovery::PeerDiscovery;
-use crate::error::Fatal;
-use crate::eventual::Exchange;
-use crate::layout::Layout;
-use crate::limits::WITNESS_SEGMENT_BYTES;
-use crate::log::meta::Meta;
-use crate::log::{self, Log};
+use crate::base::address::NodeAddress;
+use crate::base::config::{Config, LogBackend};
+use crate::base::error::Fatal;
+use crate::base::layout::Layout;
+use crate::base::limits::WITNESS_SEGMENT_BYTES;
+use crate::features::eventual::Exchange;
+use crate::features::pubsub::Relay;
+use crate::net::discovery::PeerDiscovery;
 use crate::node::cluster::access_reports::AccessReports;
 use crate::node::cluster::acks::Acks;
 use crate::node::cluster::bootstrap::Promise;
@@ -31,12 +29,14 @@ use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
 use crate::node::groups::{Groups, fence};
 use crate::node::order::sequencer::Sequencer;
-use crate::pubsub::Relay;
 use crate::raft::{
     Admission, Architecture, Group, GroupOptions, Member, PeerCertificates, Transport,
     TransportOptions, VoteStore,
 };
 use crate::rt::{self, Parker};
+use crate::storage::checkpoint::Store;
+use crate::storage::log::meta::Meta;
+use crate::storage::log::{self, Log};
 
 use super::catalog::CatalogProposer;
 use super::degraded::NodeHealth;

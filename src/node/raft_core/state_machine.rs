@@ -12,18 +12,18 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use futures::stream::StreamExt;
 
-use crate::checkpoint::{Origin, Store, Writer};
-use crate::clock;
-use crate::error::Unavailable;
-use crate::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
-use crate::log::meta::Meta;
-use crate::log::{Log, Position};
+use crate::base::clock;
+use crate::base::error::Unavailable;
+use crate::base::limits::{CHECKPOINT_LOG_SYNC_MS_MAX, LOG_FREE_SPACE_POLL_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::groups::{STORED_MAP, stored_map};
 use crate::node::order::sequencer::Sequencer;
 use crate::psync::Replicas;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Split, is_splitting};
 use crate::rt::{CoreInstant, net};
+use crate::storage::checkpoint::{Origin, Store, Writer};
+use crate::storage::log::meta::Meta;
+use crate::storage::log::{Log, Position};
 
 use super::backlog::Backlog;
 use super::growth::Growth;

@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 
-use crate::clock;
-use crate::log::{Done, Log, Position, Record, forward_to_log};
-use crate::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
+use crate::base::clock;
+use crate::base::metrics::{LOG_WRITE, LatencyEvents, Stage, Stages};
+use crate::storage::log::{Done, Log, Position, Record, forward_to_log};
 
 /// Latencies of an entry's stages, measured on the Raft core.
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! How this node sees its cluster, as the Raft core knows it.
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::metrics::Histogram;
 use crate::catalog::version;
-use crate::metrics::Histogram;
 use crate::node::cluster::topology::Topology;
 use crate::node::cluster::view::{ClusterCounters, ClusterView, Indexes, MemberView, address_of};
 use crate::raft::{Applier, Role, display_term};
@@ -37,7 +37,7 @@ impl Raft {
     pub fn topology(&self) -> Topology {
         let groups = self.groups.as_ref();
         let standalone = || Topology {
-            owned: Some(crate::slot::SlotRange::ALL),
+            owned: Some(crate::base::slot::SlotRange::ALL),
             ..Topology::default()
         };
         groups.map_or_else(standalone, |groups| groups.topology())

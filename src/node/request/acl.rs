@@ -6,17 +6,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::acl::{DEFAULT, Password, is_name, join_selectors, without_clear_text};
+use crate::base::config::replace_file;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{
     DELETE_USERS, REPLACE_USERS, SET_USER, check_rules, redacted, rule_options, user_show,
     users_of_file,
 };
-use crate::config::replace_file;
+use crate::data::acl::{DEFAULT, Password, is_name, join_selectors, without_clear_text};
+use crate::net::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
-use crate::resp::{Args, Error, OwnedArgs, Reply, parse_int};
 
 use super::admit::context_of;
 use super::handlers::SessionHandlers;

@@ -1,20 +1,20 @@
 //! Commands about the node as a whole.
 
+use crate::base::metrics;
 use crate::catalog::{Change, version_of_setting};
 use crate::client::{Client, Flow, INTERNAL_CLIENT, Request, reply_now};
 use crate::command::user_show::config_line;
 use crate::command::{CATALOG, command, configure, mutation};
-use crate::eventual;
-use crate::metrics;
+use crate::features::eventual;
+use crate::net::resp::{Error, OwnedArgs, Reply, encode_error};
+use crate::net::tls;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{
     Continuation, CoreRequest, CoreResponse, Gather, to_each_core,
 };
 use crate::node::raft_core::Save;
-use crate::resp::{Error, OwnedArgs, Reply, encode_error};
 use crate::rt;
 use crate::shard::Caller;
-use crate::tls;
 
 use super::debug::debug;
 use super::handlers::SessionHandlers;
@@ -70,7 +70,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
     ("waitaof", waiting::waitaof),
     ("shutdown", save::shut_down),
     ("lolwut", |_, client, _| {
-        let version = crate::config::VERSION;
+        let version = crate::base::config::VERSION;
         let text = format!("quorate {version}: an acknowledged write is on a quorum's disks\n");
         reply_now(client, Ok(Reply::Verbatim(text)))
     }),

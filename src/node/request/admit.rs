@@ -12,20 +12,20 @@
 //! - A command that needs a newer cluster version is rejected, so that no older node finds it in the log.
 //! - A follower in redirect mode replies with the leader's address. So does a witness, for commands that need data.
 
+use crate::base::clock;
+use crate::base::error::{Unavailable, WITHHELD_VOTE};
+use crate::base::limits::{ARGS_MAX_VERSION_1, BATCH_TIMEOUT_MS};
+use crate::base::slot::slot_of;
 use crate::catalog::{Phase, version};
 use crate::client::{Client, Flow};
-use crate::clock;
+use crate::command::session::Transaction;
 use crate::command::{
     Flags, Group, Keys, READ_ONLY, REFUSED, Route, SOURCE_BATCH, Spec, may_write, mutation,
     permits, placement, queued_command,
 };
-use crate::error::{Unavailable, WITHHELD_VOTE};
-use crate::limits::{ARGS_MAX_VERSION_1, BATCH_TIMEOUT_MS};
+use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::outbox::AclDenial;
-use crate::resp::{Args, Error};
-use crate::session::Transaction;
-use crate::slot::slot_of;
 
 use super::dispatch::is_eventual;
 

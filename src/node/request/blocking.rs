@@ -7,17 +7,17 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use crate::base::clock;
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::client::{Client, Clients, Flow, Request, Wait};
-use crate::clock;
 use crate::command::{Route, mutation};
-use crate::config::Durability;
-use crate::error::Unavailable;
+use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::message::Message;
 use crate::node::core::outbox::ShardLink;
 use crate::node::groups::usage::Use;
 use crate::node::raft_status::RaftRole;
-use crate::resp::{Args, Error};
 use crate::shard::{Shard, UnblockReason, WaiterId, WaiterRetry};
 
 use super::dispatch::Target;

@@ -1,13 +1,13 @@
 //! The `CLIENT` subcommands.
 
+use crate::base::clock;
 use crate::client::{Client, Flow, Request, reply_now};
-use crate::clock;
+use crate::command::session::ReplyMode;
 use crate::command::{read_consistency, read_durability, timeout_ms};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 use crate::node::core::admission::Pause;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, Filter};
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::session::ReplyMode;
 
 use super::handlers::SessionHandlers;
 use super::waiting;

@@ -1,14 +1,14 @@
 //! The `CLUSTER`, `RAFT` and `ROLE` commands, which query the Raft core or a shard's core.
 
+use crate::base::slot::{SLOTS, shard_of, slot_of};
 use crate::client::{Client, Flow, Request, reply_now};
+use crate::net::resp::{Error, Reply, parse_int};
 use crate::node::cluster::reply::{ClusterQuery, parse_node_id};
 use crate::node::cluster::view::Change;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
 use crate::node::groups::usage::Use;
 use crate::node::raft_core::Save;
-use crate::resp::{Error, Reply, parse_int};
-use crate::slot::{SLOTS, shard_of, slot_of};
 
 use super::handlers::SessionHandlers;
 

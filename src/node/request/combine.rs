@@ -2,23 +2,23 @@
 
 use std::collections::HashSet;
 
-use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
-use crate::clock;
-use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
-use crate::eventual::ReplicaStats;
-use crate::metrics::{
+use crate::base::clock;
+use crate::base::metrics::{
     self, CommandStats, CpuInfo, Fields, KeyspaceInfo, MemoryInfo, ServerInfo, Snapshot,
 };
+use crate::client::{Clients, SourceLinkStatus, replica_fields, replica_role, source_fields};
+use crate::command::session::RedirectLookup;
+use crate::command::{EXEC, by_id, by_name, latency, memory, user_show};
+use crate::features::eventual::ReplicaStats;
+use crate::features::pubsub::{ChannelCounts, SubscriptionStats};
+use crate::features::tracking::TrackingStats;
+use crate::net::resp::{Error, OwnedArgs, Reply, encode};
 use crate::node::cluster::raft_reply::{raft_fields, replication_fields};
 use crate::node::cluster::reply::ClusterQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{self, Continuation, CoreRequest, CoreResponse, Gather};
 use crate::psync::put_replicas;
-use crate::pubsub::{ChannelCounts, SubscriptionStats};
-use crate::resp::{Error, OwnedArgs, Reply, encode};
 use crate::rt;
-use crate::session::RedirectLookup;
-use crate::tracking::TrackingStats;
 
 use super::save::SHUTDOWN_FAILED;
 use super::{monitor, save, waiting};

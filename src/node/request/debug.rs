@@ -3,13 +3,13 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
 
+use crate::base::config::parse_memory;
+use crate::base::glob::Pattern;
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{DEBUG_OBJECT, DIGEST, VALUE_DIGESTS, by_id};
-use crate::config::parse_memory;
-use crate::glob::Pattern;
+use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
-use crate::resp::{Args, Error, Protocol, Reply, Span, parse_double};
 
 const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

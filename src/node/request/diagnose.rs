@@ -1,9 +1,9 @@
 //! The `LATENCY`, `MEMORY` and `SLOWLOG` commands, which query all cores.
 
 use crate::client::{Client, Flow, Request, reply_now};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
-use crate::resp::{Args, Error, Reply, parse_int};
 
 use super::handlers::SessionHandlers;
 

@@ -1,19 +1,19 @@
 //! Resolves each request's command, and dispatches it by the command table's `route`.
 
+use crate::base::config::Durability;
+use crate::base::slot::{shard_of, slot_of};
 use crate::client::{Client, Flow, Request};
+use crate::command::session::Role;
 use crate::command::{
     Flags, Group, KeyScope, Keys, Route, Spec, is_db_independent, is_replicaof_command, mutation,
     resolve, runs_script,
 };
-use crate::config::Durability;
-use crate::keyspace::Hash64;
+use crate::data::keyspace::Hash64;
+use crate::features::tracking::clear_caching_override;
+use crate::net::resp::{Args, Error, Protocol};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
-use crate::resp::{Args, Error, Protocol};
-use crate::session::Role;
 use crate::shard::Shard;
-use crate::slot::{shard_of, slot_of};
-use crate::tracking::clear_caching_override;
 
 use super::handlers::{handler_in_multi, session_handler};
 use super::monitor;

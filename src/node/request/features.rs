@@ -3,13 +3,13 @@
 
 use crate::client::{Client, Flow, Request, reply_now};
 use crate::command::{has_uncached_script, runs_script};
+use crate::features::pubsub::{Kind, Query, Scripts};
+use crate::features::tracking::set_caching_override;
+use crate::net::resp::Reply;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, to_each_core};
 use crate::node::groups::usage::Use;
 use crate::psync::{self, Pipe, SyncRequest};
-use crate::pubsub::{Kind, Query, Scripts};
-use crate::resp::Reply;
-use crate::tracking::set_caching_override;
 
 use super::handlers::{SessionHandler, SessionHandlers};
 

@@ -7,8 +7,8 @@ use std::sync::LazyLock;
 
 use crate::client::{Client, Flow, Request};
 use crate::command::{Spec, help, table};
+use crate::net::resp::Error;
 use crate::node::core::engine::Engine;
-use crate::resp::Error;
 
 use super::{
     acl, admin, client, cluster, diagnose, features, monitor, script, sentinel, session,

@@ -3,13 +3,13 @@
 //! Every core registers the monitor before the reply is sent. As in Redis, admin commands are omitted, and queued
 //! commands appear when their transaction executes.
 
+use crate::base::clock;
 use crate::client::{Client, Clients, Flow, Request};
-use crate::clock;
+use crate::command::session::{Role, Transaction};
 use crate::command::{Flags, Spec, mutation, queued_command, runs_script};
+use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, Gather};
-use crate::resp::{Args, Error};
-use crate::session::{Role, Transaction};
 
 use super::handlers::SessionHandlers;
 use super::session::database;

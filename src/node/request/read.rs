@@ -1,16 +1,16 @@
 //! Routes reads: directly on this core, to another core in one message per iteration, or in log order.
 
+use crate::base::clock;
+use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, write_command};
-use crate::clock;
 use crate::command::{Group, KeyMisses, Spec, mutation, run_read};
-use crate::config::Consistency;
-use crate::keyspace::Event;
+use crate::data::keyspace::Event;
+use crate::features::pubsub::Scripts;
+use crate::features::tracking::ClientRef;
+use crate::net::resp::{Args, Protocol, Reply};
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
-use crate::pubsub::Scripts;
-use crate::resp::{Args, Protocol, Reply};
 use crate::shard::Caller;
-use crate::tracking::ClientRef;
 
 use super::dispatch::Target;
 

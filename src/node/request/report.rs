@@ -5,19 +5,19 @@ use std::time::Duration;
 use futures::future::{OptionFuture, join};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::base::config::Logging;
+use crate::base::error::Unavailable;
+use crate::base::limits::DATABASES;
+use crate::base::metrics::{KeyspaceInfo, PersistenceInfo};
 use crate::client::Clients;
-use crate::config::Logging;
-use crate::error::Unavailable;
-use crate::keyspace::Database;
-use crate::limits::DATABASES;
-use crate::metrics::{KeyspaceInfo, PersistenceInfo};
+use crate::command::session::{Role, Session};
+use crate::data::keyspace::Database;
+use crate::features::pubsub::ChannelCounts;
+use crate::net::resp::Error;
 use crate::node::core::engine::{DefaultLevels, Engine};
 use crate::node::core::scatter_gather::{CoreRequest, CoreResponse, Filter, Report};
 use crate::node::core::slot_scan::SlotScan;
-use crate::pubsub::ChannelCounts;
-use crate::resp::Error;
 use crate::rt;
-use crate::session::{Role, Session};
 use crate::shard::UnblockReason;
 
 use super::{save, waiting};

@@ -1,19 +1,19 @@
 //! Requests in a partitioned cluster: those of another group are forwarded or redirected, and those over several slots
 //! are refused. With one group, the latter are only counted.
 
+use crate::base::config::Durability;
+use crate::base::limits::FORWARD_CLIENT_BYTES;
+use crate::base::slot::Placement;
 use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{
     CACHE_SCRIPT, EXEC, Group, Route, Sha, Spec, by_id, is_replicaof_command, mutation, placement,
     placement_error, queued_command,
 };
-use crate::config::Durability;
-use crate::limits::FORWARD_CLIENT_BYTES;
+use crate::features::pubsub::Scripts;
+use crate::net::resp::{Args, Error};
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
-use crate::pubsub::Scripts;
-use crate::resp::{Args, Error};
 use crate::shard::{Caller, Forward};
-use crate::slot::Placement;
 
 impl Engine {
     /// Routes a command on the keyspace whose placement matters.

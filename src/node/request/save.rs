@@ -3,11 +3,11 @@
 //! A checkpoint takes the role of both Redis' RDB snapshot and its AOF rewrite.
 
 use crate::client::{Client, Clients, Flow, Request};
+use crate::net::resp::{Error, Protocol, Reply, encode};
 use crate::node::core::engine::Engine;
 use crate::node::core::event::Event;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
 use crate::node::raft_core::Save;
-use crate::resp::{Error, Protocol, Reply, encode};
 
 /// The reply to a `SHUTDOWN` that failed or was aborted.
 pub const SHUTDOWN_FAILED: Error = Error::fixed("ERR Errors trying to SHUTDOWN. Check logs.");

@@ -1,7 +1,7 @@
 //! The scripting commands that the connection's core handles itself.
 
 use crate::client::reply_now;
-use crate::resp::{Error, Reply};
+use crate::net::resp::{Error, Reply};
 
 use super::handlers::SessionHandlers;
 

@@ -1,10 +1,10 @@
 //! The `SENTINEL` subcommands, by which clients find the leader. `cluster/sentinel.rs` builds the replies.
 
 use crate::client::{Client, Flow, Request, reply_now};
+use crate::net::resp::{Error, Reply};
 use crate::node::cluster::sentinel::SentinelQuery;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest};
-use crate::resp::{Error, Reply};
 
 use super::handlers::SessionHandlers;
 

@@ -1,14 +1,14 @@
 //! Commands that need only the connection's session: `HELLO`, `PING`, `SELECT`, `WITH` and others.
 
+use crate::base::compat::REDIS_VERSION;
+use crate::base::config::Consistency;
 use crate::client::{Client, Flow, Request, reply_now};
+use crate::command::session::Role;
 use crate::command::{resolve, split_with};
-use crate::compat::REDIS_VERSION;
-use crate::config::Consistency;
-use crate::eventual::NO_LEVEL;
+use crate::features::eventual::NO_LEVEL;
+use crate::net::resp::{Args, Error, Protocol, Reply, parse_int};
 use crate::node::core::engine::Engine;
 use crate::node::raft_status::RaftRole;
-use crate::resp::{Args, Error, Protocol, Reply, parse_int};
-use crate::session::Role;
 
 use super::acl;
 use super::client::{INVALID_NAME, is_valid_name};
@@ -35,7 +35,7 @@ pub(super) const FUNCTIONS: SessionHandlers = &[
         reply_now(client, Ok(Reply::Simple("RESET")))
     }),
     ("time", |_, client, _| {
-        let now_us = crate::clock::now_us();
+        let now_us = crate::base::clock::now_us();
         let parts = [now_us / 1_000_000, now_us % 1_000_000];
         reply_now(client, Ok(Reply::bulks(parts.map(|part| part.to_string()))))
     }),
@@ -147,7 +147,7 @@ fn hello_reply(engine: &Engine, client: &Client) -> Reply<'static> {
         text("id"),
         Reply::Int(session_id),
         text("mode"),
-        text(crate::metrics::mode(
+        text(crate::base::metrics::mode(
             engine.admission.redirects() || engine.catalog.is_partitioned(),
         )),
         text("role"),
@@ -217,7 +217,7 @@ fn select(_: &mut Engine, client: &mut Client, request: Request<'_>) -> Flow {
 /// Parses a database number; `None` if it is invalid or out of range.
 pub(super) fn database(number: &[u8]) -> Option<u8> {
     let number = u8::try_from(parse_int(number)?).ok()?;
-    (usize::from(number) < crate::limits::DATABASES).then_some(number)
+    (usize::from(number) < crate::base::limits::DATABASES).then_some(number)
 }
 
 /// Ends a connection's subscriptions or monitoring. Returns false while it has messages to write first.

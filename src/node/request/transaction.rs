@@ -13,20 +13,20 @@
 //!
 //! `WITH` is not supported inside a transaction: one level applies to all of its commands.
 
+use crate::base::config::Durability;
+use crate::base::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
+use crate::base::slot::{Placement, slot_of};
 use crate::client::{Client, Flow, Request, reply_now, write_command};
+use crate::command::session::{ExecPhase, Transaction, Watched};
 use crate::command::{
     EXEC, Flags, Route, Spec, VERSION, by_id, is_replicaof_command, mutation, placement,
     queued_command, refused_by_eventual, write_watched,
 };
-use crate::config::Durability;
-use crate::eventual::NO_WATCH;
-use crate::limits::{OUTPUT_BYTES_PAUSE, REPLIES_OUTSTANDING_MAX, TRANSACTION_BYTES_MAX};
+use crate::features::eventual::NO_WATCH;
+use crate::features::pubsub::Scripts;
+use crate::net::resp::{Args, Error, OwnedArgs, Reply, reply_bytes, reply_line};
 use crate::node::core::engine::Engine;
-use crate::pubsub::Scripts;
-use crate::resp::{Args, Error, OwnedArgs, Reply, reply_bytes, reply_line};
-use crate::session::{ExecPhase, Transaction, Watched};
 use crate::shard::Forward;
-use crate::slot::{Placement, slot_of};
 
 use super::dispatch::is_eventual;
 use super::handlers::{SessionHandlers, session_handler};

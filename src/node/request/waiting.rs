@@ -4,14 +4,14 @@
 //! Only the connection blocks, not its core. The Raft core is polled in short rounds until the timeout, so that it does
 //! not keep waiting on behalf of a closed connection.
 
+use crate::base::clock;
+use crate::base::limits::WAIT_ROUND_MS;
 use crate::client::{Client, Clients, Flow, Request};
-use crate::clock;
 use crate::command::timeout_ms;
-use crate::limits::WAIT_ROUND_MS;
+use crate::net::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::core::engine::Engine;
 use crate::node::core::scatter_gather::{Continuation, CoreRequest, CoreResponse, Gather};
-use crate::resp::{Error, Reply, encode, encode_error, parse_int};
 use crate::shard::{DEMOTED, UnblockReason};
 
 /// Upper bound for the `replicas` argument; larger than any cluster.

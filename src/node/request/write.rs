@@ -1,14 +1,14 @@
 //! Appends writes to the batch of the current event-loop iteration.
 
+use crate::base::config::Durability;
+use crate::base::error::Unavailable;
 use crate::client::{Client, Flow, Request, write_command};
 use crate::command::{CACHE_SCRIPT, Group, Spec, durability_floor, has_uncached_script, mutation};
-use crate::config::Durability;
-use crate::error::Unavailable;
+use crate::features::pubsub::Scripts;
+use crate::net::resp::Args;
 use crate::node::core::engine::Engine;
 use crate::node::order::submission::internal_caller;
 use crate::node::raft_status::RaftRole;
-use crate::pubsub::Scripts;
-use crate::resp::Args;
 use crate::shard::Caller;
 
 use super::dispatch::Target;

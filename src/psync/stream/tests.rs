@@ -35,7 +35,7 @@ fn take(replica: &Replica) -> String {
 fn stream(limit: u64) -> Stream {
     let (stream, limit) = (Stream::default(), format!("replica {limit} 0 0"));
     let words: Vec<String> = limit.split(' ').map(String::from).collect();
-    let limits = crate::config::OutputLimits::default().with(&words);
+    let limits = crate::base::config::OutputLimits::default().with(&words);
     stream.tick(BACKLOG, limits.unwrap().replica, 0);
     stream.reset();
     stream

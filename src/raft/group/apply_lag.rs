@@ -5,7 +5,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 
 use super::Group;
-use crate::limits::APPLY_LAG_ENTRIES_MAX;
+use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
 use crate::raft::types::Types;
 
 impl Group {

@@ -17,8 +17,8 @@ use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, ReadPolicy};
 
-use crate::clock::moving_average;
-use crate::limits::{READ_ROUND_BACKOFF_MS, READ_ROUND_MS, READ_ROUND_TRIPS};
+use crate::base::clock::moving_average;
+use crate::base::limits::{READ_ROUND_BACKOFF_MS, READ_ROUND_MS, READ_ROUND_TRIPS};
 use crate::raft::peers::{Addresses, Peer, Peers};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::Vote;

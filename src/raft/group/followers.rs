@@ -8,8 +8,8 @@ use openraft::metrics::RaftMetrics;
 
 use super::Group;
 use super::membership::ChangeError;
-use crate::error::Unavailable;
-use crate::limits::CAUGHT_UP_ENTRIES_MAX;
+use crate::base::error::Unavailable;
+use crate::base::limits::CAUGHT_UP_ENTRIES_MAX;
 use crate::raft::types::{LogId, Types};
 
 impl Group {

@@ -8,12 +8,12 @@ use openraft::storage::Snapshot;
 
 use super::Group;
 use super::serve::to_io_error;
-use crate::log::Position;
 use crate::raft::applier::CheckpointMeta;
 use crate::raft::codec;
 use crate::raft::lineage::hide_later_group;
 use crate::raft::peers::Checkpoint;
 use crate::raft::types::{LogId, Types, Vote};
+use crate::storage::log::Position;
 
 impl Group {
     /// Receives a checkpoint from the leader of `vote`, then installs it.

@@ -14,8 +14,8 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft::metrics::RaftMetrics;
 use openraft::{AsyncRuntime, ChangeMembers};
 
-use crate::error::Unavailable;
-use crate::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
+use crate::base::error::Unavailable;
+use crate::base::limits::{CATCH_UP_MS_MAX, MEMBERSHIP_CHANGE_MS_MAX};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Node, StoredMembership, Types};
 

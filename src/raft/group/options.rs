@@ -6,8 +6,8 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use super::Member;
-use crate::error::Fatal;
-use crate::limits::{
+use crate::base::error::Fatal;
+use crate::base::limits::{
     PROPOSALS_QUEUED_MAX, RAFT_NOTIFICATIONS_QUEUED_MAX, REPLICATE_ENTRIES_MAX,
     STATE_MACHINE_QUEUED_MAX,
 };

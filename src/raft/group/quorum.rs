@@ -5,11 +5,11 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, ServerState};
 
-use crate::error::Unavailable;
-use crate::log::Position;
+use crate::base::error::Unavailable;
 use crate::raft::lineage::group_of;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::LogId;
+use crate::storage::log::Position;
 
 use super::{Group, Member};
 

@@ -20,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::metrics::RaftMetrics;
 
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::peers::Mark;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{self, Types};
@@ -60,7 +60,7 @@ impl Group {
     /// leadership transfer, it uses a round for the rest of the term.
     ///
     /// This is safe only if no clock in the cluster drifts by more than
-    /// [`CLOCK_DRIFT_PERMILLE`](crate::limits::CLOCK_DRIFT_PERMILLE).
+    /// [`CLOCK_DRIFT_PERMILLE`](crate::base::limits::CLOCK_DRIFT_PERMILLE).
     ///
     /// # Errors
     /// As [`read_index`](Group::read_index); [`Unavailable::NoLeader`] immediately if the lease has expired.

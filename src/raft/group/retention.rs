@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::limits::{
+use crate::base::limits::{
     CHECKPOINT_REGISTER_TIMEOUT_MS, FOLLOWER_REACHABLE_LEASES, LAGGING_CHECKPOINTS_MAX,
 };
 use crate::raft::types::Types;

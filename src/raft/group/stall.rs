@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use openraft::AsyncRuntime;
 
-use crate::limits::DISK_STALL_MS;
+use crate::base::limits::DISK_STALL_MS;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
 

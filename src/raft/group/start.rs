@@ -9,8 +9,7 @@ use futures::channel::oneshot;
 use openraft::errors::Fatal as RaftFatal;
 use openraft::{AsyncRuntime, EntryPayload, Raft};
 
-use crate::error::Fatal;
-use crate::log::{Log, Position, Record};
+use crate::base::error::Fatal;
 use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::machine::Machine;
 use crate::raft::peers::{Addresses, Network, Peers};
@@ -18,6 +17,7 @@ use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, Membership, Node};
+use crate::storage::log::{Log, Position, Record};
 
 use super::confirm_leader::Voters;
 use super::vote_state::VoteState;

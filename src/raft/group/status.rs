@@ -2,7 +2,7 @@
 
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
 use crate::raft::lineage::is_fork;
 
 use super::Group;

@@ -12,8 +12,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::VoteRequest;
 
-use crate::error::Unavailable;
-use crate::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
+use crate::base::error::Unavailable;
+use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LogId, Types, Vote};
 

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::limits::CLOCK_DRIFT_PERMILLE;
+use crate::base::limits::CLOCK_DRIFT_PERMILLE;
 use crate::raft::peers::{AckTracker, InSyncVoters};
 use crate::raft::types::{LogId, Vote};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use crate::limits::PEER_ADDRESSES_MAX;
+use crate::base::limits::PEER_ADDRESSES_MAX;
 use crate::rt::descriptor_budget;
 use crate::rt::net::Stream;
 

@@ -19,8 +19,8 @@ use rustls::{
 };
 
 use super::noise::{Cipher, NoiseStream};
+use crate::net::tls::{certificates, private_key, root_store};
 use crate::rt::net::Stream;
-use crate::tls::{certificates, private_key, root_store};
 
 /// Bytes encrypted at a time. Limits how long the executor's other tasks wait.
 const ENCRYPT_BYTES: usize = 256 * 1024;

@@ -12,7 +12,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::limits::{ENTRY_BYTES_SOFT, REPLICATE_BYTES_MAX};
+use crate::base::limits::{ENTRY_BYTES_SOFT, REPLICATE_BYTES_MAX};
 
 /// The version of the entire peer protocol: handshake, frames and requests.
 pub(super) const VERSION: u8 = 3;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::frame::FrameError;
-use crate::limits::{
+use crate::base::limits::{
     PEER_CALL_TIMEOUT_MS, PEER_CHUNK_BYTES_MAX, PEER_EVENTUAL_TIMEOUT_MS, PEER_FRAME_BYTES_MAX,
     PEER_VOTE_BYTES_MAX, PEER_VOTE_TIMEOUT_MS,
 };

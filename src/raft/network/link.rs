@@ -24,12 +24,12 @@ use super::counters::Counters;
 use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello, Versions};
 use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
-use crate::address::NodeAddress;
-use crate::limits::{
+use crate::base::address::NodeAddress;
+use crate::base::limits::{
     PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_CONNECT_MS, PEER_IDLE_MS, PEER_QUEUED_BYTES_MAX,
     PEER_TCP_TIMEOUT_MS,
 };
-use crate::metrics::Histogram;
+use crate::base::metrics::Histogram;
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Stream};
 

@@ -25,7 +25,7 @@ use openraft::storage::Snapshot;
 use super::counters::Counters;
 use super::sending::{AnnounceResponse, ChunkProgress};
 use super::serving::{ResponseFuture, encode_response, reject};
-use crate::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
+use crate::base::limits::{PEER_CHECKPOINT_RESUME_MS, PEER_CHUNK_BYTES_MAX};
 use crate::raft::Group;
 use crate::raft::applier::Chunks;
 use crate::raft::lineage::hide_later_group;

@@ -24,11 +24,11 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
-use crate::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
+use crate::base::limits::{LEADER_BUSY_MS_MAX, PEER_CONNECT_MS, PEER_VOTE_BYTES_MAX};
+use crate::base::sync::Mutex;
 use crate::raft::types::Vote;
 use crate::raft::wire;
 use crate::rt::{self, CoreInstant, net};
-use crate::sync::Mutex;
 
 use super::channel::Duplex;
 use super::frame::{Deframer, put_frame};

@@ -13,7 +13,7 @@ use super::lane::{Kind, Lane};
 use super::link::{Target, await_response};
 use super::transport::Transport;
 use super::{CallError, sending};
-use crate::limits::PEER_AWAITS_COMMITS_MS;
+use crate::base::limits::PEER_AWAITS_COMMITS_MS;
 use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::types::{Types, Vote};
 use crate::raft::wire;

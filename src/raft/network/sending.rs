@@ -24,7 +24,7 @@ use super::lane::{Kind, Lane};
 use super::link::{ResponseReceiver, Target, await_response};
 use super::requests::read_response;
 use super::transport::Transport;
-use crate::limits::PEER_CHECKPOINT_WINDOW_BYTES;
+use crate::base::limits::PEER_CHECKPOINT_WINDOW_BYTES;
 use crate::raft::applier::Chunks;
 use crate::raft::codec::Fields;
 use crate::raft::peers::{Checkpoint, Peer};

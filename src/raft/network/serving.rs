@@ -21,7 +21,7 @@ use super::frame::{Frame, FrameError};
 use super::handshake::{self, HandshakeError, Hello};
 use super::lane::{Kind, Lane, REFUSAL, RESPONSE};
 use super::transport::{Accepted, Serving, Shared, TaskGuard};
-use crate::limits::{
+use crate::base::limits::{
     PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS, PEER_QUEUED_BYTES_MAX, PEER_SERVED_BYTES_MAX,
     PEER_SERVED_MAX, PEER_TCP_TIMEOUT_MS,
 };

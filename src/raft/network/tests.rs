@@ -18,7 +18,7 @@ use super::connection::Reader;
 use super::handshake::Hello;
 use super::lane::Lane;
 use super::*;
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
 use crate::catalog::version;
 use crate::raft::peers::{Checkpoint, Peer, Peers};
 use crate::raft::tests::{MemoryLog, MemoryVotes, TestApplier};

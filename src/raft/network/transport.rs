@@ -12,12 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 
-use crate::address::NodeAddress;
+use crate::base::address::NodeAddress;
+use crate::base::error::Fatal;
+use crate::base::limits::{PEER_AWAITS_COMMITS_MS, PEER_SWEEP_MS};
+use crate::base::metrics::Histogram;
 use crate::catalog::version;
-use crate::error::Fatal;
-use crate::limits::{PEER_AWAITS_COMMITS_MS, PEER_SWEEP_MS};
-use crate::log::Log;
-use crate::metrics::Histogram;
 use crate::raft::Group;
 use crate::raft::applier::{Applier, VoteStore};
 use crate::raft::group::GroupOptions;
@@ -25,6 +24,7 @@ use crate::raft::peers::{NoPeers, Peers};
 use crate::raft::types::Vote;
 use crate::rt::CoreInstant;
 use crate::rt::net::{self, Listener, Stream};
+use crate::storage::log::Log;
 
 use super::admission::{Admission, HandshakeLimiter, PeerAuth, SECRET_HINT};
 use super::architecture::Architecture;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::lane::Lane;
 use super::link::Target;
 use super::transport::Shared;
-use crate::address::NodeAddress;
-use crate::limits::PEER_PRECONNECT_MS;
+use crate::base::address::NodeAddress;
+use crate::base::limits::PEER_PRECONNECT_MS;
 use crate::rt::{self, CoreInstant};
 
 /// The lanes that a failover needs.

@@ -26,12 +26,12 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 
-use crate::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
-use crate::log::Log;
+use crate::base::limits::{VOTER_IN_SYNC_LAG_MS, VOTER_OUT_OF_SYNC_MS};
 use crate::raft::runtime::Glommio;
 use crate::raft::runtime::watch::Receiver;
 use crate::raft::types::{Node, Types};
 use crate::rt::CoreInstant;
+use crate::storage::log::Log;
 
 use super::Peers;
 

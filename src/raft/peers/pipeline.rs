@@ -19,7 +19,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 
-use crate::limits::{
+use crate::base::limits::{
     PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT, PEER_COMMIT_DELAY_MS,
     PEER_HELD_RESPONSES_MAX,
 };

@@ -7,8 +7,8 @@ use std::time::Instant;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use openraft::EntryPayload;
 
-use crate::log::Position;
 use crate::raft::types::{Entry, LeaderId, Vote};
+use crate::storage::log::Position;
 
 use super::super::{AckTracker, InSyncVoters, Peers};
 use super::*;

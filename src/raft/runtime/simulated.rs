@@ -21,7 +21,7 @@ impl Glommio {
 
     /// Blocks on `future`, which must not depend on other tasks.
     pub(super) fn run_to_end<T>(&mut self, future: impl Future<Output = T>) -> T {
-        crate::sync::block_on(future)
+        crate::base::sync::block_on(future)
     }
 }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use futures::future::{FutureExt, LocalBoxFuture, ready};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
-use crate::error::Unavailable;
-use crate::log::Position;
+use crate::base::error::Unavailable;
 use crate::raft::{Applier, CheckpointMeta, Chunks};
+use crate::storage::log::Position;
 
 /// A call that the applier received.
 #[derive(Debug, Clone, PartialEq, Eq)]

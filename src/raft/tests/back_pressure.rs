@@ -11,12 +11,12 @@ use openraft::AsyncRuntime;
 
 use super::nodes::{member, until};
 use super::{Lan, MemoryLog, MemoryVotes};
-use crate::error::Unavailable;
-use crate::limits::APPLY_LAG_ENTRIES_MAX;
-use crate::log::Position;
+use crate::base::error::Unavailable;
+use crate::base::limits::APPLY_LAG_ENTRIES_MAX;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Applier, CheckpointMeta, Chunks, Group, GroupOptions};
 use crate::rt;
+use crate::storage::log::Position;
 
 const ENTRIES: u64 = APPLY_LAG_ENTRIES_MAX + 500;
 

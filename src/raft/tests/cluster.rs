@@ -5,7 +5,7 @@ use openraft::AsyncRuntime;
 
 use super::Event;
 use super::nodes::{Cluster, member, payloads, propose, until};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::Role;
 use crate::raft::runtime::Glommio;
 

@@ -15,11 +15,11 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use crate::log::Log;
 use crate::raft::peers::{Checkpoint, Peer, Peers, RpcFuture};
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{Types, Vote};
 use crate::raft::{Applier, Group, GroupOptions, VoteStore};
+use crate::storage::log::Log;
 
 /// The faults of a one-way link. A lost message fails after a short delay, like a timeout.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,7 +8,7 @@ use openraft::AsyncRuntime;
 
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, member, payloads, propose, until};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{ChangeError, Member, Role};
 

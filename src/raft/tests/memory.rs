@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, LocalBoxFuture, ready};
 
-use crate::log::{Done, Log, Position, Record};
 use crate::raft::VoteStore;
+use crate::storage::log::{Done, Log, Position, Record};
 
 /// Keeps records in memory. It outlives a group: starting one over it again is a restart.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use openraft::AsyncRuntime;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, until};
 use super::{Event, TestApplier};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 
 /// The remaining nodes start outside the group, and are added during the run.

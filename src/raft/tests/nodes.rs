@@ -9,7 +9,7 @@ use openraft::AsyncRuntime;
 
 use super::lan::Lan;
 use super::{Event, MemoryLog, MemoryVotes, TestApplier};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member};
 

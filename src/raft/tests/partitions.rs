@@ -9,7 +9,7 @@ use openraft::{AsyncRuntime, ReadPolicy};
 use super::Event;
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, member, payloads, propose, until};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, MemberProgress};
 

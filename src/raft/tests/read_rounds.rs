@@ -6,7 +6,7 @@ use openraft::AsyncRuntime;
 
 use super::lan::LinkFaults;
 use super::nodes::{Cluster, LEASE, Node, payloads, propose, until};
-use crate::error::Unavailable;
+use crate::base::error::Unavailable;
 use crate::raft::runtime::Glommio;
 use crate::raft::types::{LeaderId, Vote};
 use crate::raft::{CurrentVote, MemberProgress};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::AsyncRuntime;
 
 use super::{Event, MemoryLog, MemoryVotes, TestApplier};
-use crate::error::{Fatal, Unavailable};
+use crate::base::error::{Fatal, Unavailable};
 use crate::raft::runtime::Glommio;
 use crate::raft::{Group, GroupOptions, Member, Role};
 

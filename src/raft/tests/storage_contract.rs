@@ -13,13 +13,13 @@ use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use openraft::{AsyncRuntime, EntryPayload, RaftLogReader};
 
 use super::{MemoryLog, MemoryVotes, TestApplier};
-use crate::log::fault::Access;
-use crate::log::{self, Backend, Log, Options};
 use crate::raft::VoteStore;
 use crate::raft::proposals::Proposals;
 use crate::raft::runtime::Glommio;
 use crate::raft::store::LogStore;
 use crate::raft::types::{self, Entry, LeaderId, LogId, PayloadPart, Proposal, Vote};
+use crate::storage::log::fault::Access;
+use crate::storage::log::{self, Backend, Log, Options};
 
 pub(in crate::raft) fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: 1 }, index)

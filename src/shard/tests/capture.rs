@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::checkpoint::{Origin, Store, Writer};
-use crate::keyspace::Keyspace;
+use crate::base::sync::block_on;
+use crate::data::keyspace::Keyspace;
+use crate::data::value::Digest;
 use crate::shard::Delivery;
-use crate::sync::block_on;
-use crate::value::Digest;
+use crate::storage::checkpoint::{Origin, Store, Writer};
 
 use super::generator::Generator;
 use super::node::Node;

@@ -52,7 +52,7 @@ fn elements(bytes: &[u8]) -> Vec<&[u8]> {
     let mut at = bytes.windows(2).position(|two| two == b"\r\n").unwrap() + 2;
     let mut found = Vec::new();
     while at < bytes.len() {
-        let length = crate::resp::reply_bytes(&bytes[at..]).unwrap();
+        let length = crate::net::resp::reply_bytes(&bytes[at..]).unwrap();
         found.push(&bytes[at..at + length]);
         at += length;
     }

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::base::key_version::Version;
+use crate::base::slot::slot_of;
 use crate::catalog::Catalog;
 use crate::command::golden::grammar::{COLLECTIONS, STRINGS, generate, with_args};
 use crate::command::group_split::{ALLOW_DROP, RELEASE};
+use crate::command::session::Watched;
 use crate::command::{EXEC, KeyScope, Keys, Rng, Route, Spec, VERSION};
 use crate::command::{by_id, by_name, each_db_key, mutation, write_watched};
-use crate::keyspace::{OrderSlice, Slice};
-use crate::resp::{Args, Protocol};
-use crate::session::Watched;
+use crate::data::keyspace::{OrderSlice, Slice};
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Protocol};
 use crate::shard::{BatchOrigin, Caller, Delivery, Part, Shard};
-use crate::slot::slot_of;
-use crate::value::Digest;
-use crate::version::Version;
 
 use super::{Check, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key};
 

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::base::metrics::Timing;
 use crate::command::{Listener, Spec};
-use crate::keyspace::OrderSlice;
-use crate::metrics::Timing;
-use crate::resp::{Args, Reply};
-use crate::value::Digest;
+use crate::data::keyspace::OrderSlice;
+use crate::data::value::Digest;
+use crate::net::resp::{Args, Reply};
 
 use super::{Caller, Delivery, Host, ShardMessage, WaiterId};
 use compare::{check_key_listings, replies_match};

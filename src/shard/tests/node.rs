@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::base::layout::Layout;
+use crate::base::slot::{ShardSet, shard_of, slot_of};
 use crate::command::{Rng, by_name, mutation};
-use crate::layout::Layout;
-use crate::resp::Protocol;
+use crate::data::value::Digest;
+use crate::net::resp::Protocol;
 use crate::shard::{Caller, CaptureStep, Delivery, Fences, Router, Routing, Shard, ShardMessage};
-use crate::slot::{ShardSet, shard_of, slot_of};
-use crate::value::Digest;
 
 use super::{
     Check, DIRECT, GROUP, GROUP_DB, NOW_MS, Replies, SEQUENCE_DB, Script, TestHost, group_key,

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::checkpoint::{Origin, SnapshotReader, Store};
+use crate::base::sync::block_on;
 use crate::shard::Delivery;
-use crate::sync::block_on;
+use crate::storage::checkpoint::{Origin, SnapshotReader, Store};
 
 use super::generator::Generator;
 use super::node::Node;

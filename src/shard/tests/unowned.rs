@@ -1,9 +1,9 @@
 //! Replicas that drop the keys of other groups at different paces agree, and so do their checkpoints.
 
-use crate::checkpoint::{Origin, Store};
+use crate::base::slot::slot_of;
+use crate::base::sync::block_on;
 use crate::shard::{CaptureStep, Shard};
-use crate::slot::slot_of;
-use crate::sync::block_on;
+use crate::storage::checkpoint::{Origin, Store};
 
 use super::capture::{capture_delivery, digest_of};
 use super::generator::{Generator, words};

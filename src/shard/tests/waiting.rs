@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use crate::base::metrics::Timing;
 use crate::command::golden::grammar::with_args;
 use crate::command::{Listener, Rng, Spec, by_name, mutation};
-use crate::keyspace::OrderSlice;
-use crate::metrics::Timing;
-use crate::resp::{Args, Error, Protocol, Reply};
+use crate::data::keyspace::OrderSlice;
+use crate::data::value::{Digest, ValueRef};
+use crate::net::resp::{Args, Error, Protocol, Reply};
 use crate::shard::{
     BatchOrigin, Caller, Delivery, Host, Part, Shard, ShardMessage, UnblockReason, WaiterId,
 };
-use crate::value::{Digest, ValueRef};
 
 use super::generator::{slot_in_log, words};
 use super::{NOW_MS, run_seeds};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::resp::{Error, encode_error};
+use crate::net::resp::{Error, encode_error};
 use crate::shard::delivery::{Caller, CommandId};
 
 use super::HoldId;

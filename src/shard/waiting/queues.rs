@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use crate::clock;
+use crate::base::clock;
 use crate::command::{BlockingSpec, Group};
-use crate::resp::Error;
+use crate::data::value::ValueRef;
+use crate::net::resp::Error;
 use crate::shard::delivery::WaiterId;
-use crate::value::ValueRef;
 
 use super::{Key, WaiterPosition};
 

@@ -3,11 +3,11 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use crate::base::config::Durability;
+use crate::base::slot::Placement;
 use crate::command::{Route, Spec};
-use crate::config::Durability;
-use crate::resp::{Error, Reply};
+use crate::net::resp::{Error, Reply};
 use crate::shard::delivery::{Caller, WaiterId};
-use crate::slot::Placement;
 
 use super::{HoldId, Key, WaiterPosition};
 

@@ -16,18 +16,18 @@ use std::path::Path;
 use clap::{Arg, ValueHint};
 use tracing_subscriber::filter::Targets;
 
-use crate::backup_store::Location;
+use crate::base::config::{Config, LogBackend, Startup, redact};
+use crate::base::error::{Fatal, advice};
 use crate::catalog;
 use crate::command::{self, ConfiguredUsers};
-use crate::config::{Config, LogBackend, Startup, redact};
-use crate::discovery;
-use crate::error::{Fatal, advice};
-use crate::log;
+use crate::net::discovery;
+use crate::net::tls::Settings;
 use crate::node::{BootstrapMode, advertised_address};
 use crate::raft::PeerCertificates;
 use crate::rt::socket::group_id;
-use crate::server::resolve_bind;
-use crate::tls::Settings;
+use crate::server::socket::resolve_bind;
+use crate::storage::backup_store::Location;
+use crate::storage::log;
 
 use super::outcome::Failure;
 use super::output::{errln, outln};

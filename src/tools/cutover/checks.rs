@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::resp_client::Info;
+use crate::net::resp_client::Info;
 
 /// Bytes of the `PING` that a master sends to its replicas, at most once a second, also while it is paused.
 const PING_BYTES: u64 = 14;

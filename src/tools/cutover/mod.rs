@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Command;
 
-use crate::resp_client::{Endpoint, Reply};
+use crate::net::resp_client::{Endpoint, Reply};
 
 use super::arguments::Arguments;
 use super::groups::is_partitioned;

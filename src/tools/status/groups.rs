@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::address::NodeAddress;
-use crate::backup_store::parse_slots;
-use crate::resp_client::Endpoint;
-use crate::slot::SlotRange;
+use crate::base::address::NodeAddress;
+use crate::base::slot::SlotRange;
+use crate::net::resp_client::Endpoint;
+use crate::storage::backup_store::parse_slots;
 
 use super::probe::{self, MemberLine, ProbeError, ProbeResults, ProbedNode};
 use super::report::{Health, Report};

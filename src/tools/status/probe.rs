@@ -5,9 +5,9 @@ use std::io;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::address::NodeAddress;
-use crate::resp_client::{Endpoint, Info, Reply};
-use crate::slot::{SLOTS, SlotRange};
+use crate::base::address::NodeAddress;
+use crate::base::slot::{SLOTS, SlotRange};
+use crate::net::resp_client::{Endpoint, Info, Reply};
 use crate::tools::output::redacted;
 
 /// A cluster has fewer members. This bounds the threads, whatever a server claims.

@@ -1,8 +1,8 @@
 //! Evaluates the probe results. It uses the leader's view, or else that of a follower that has a leader.
 
-use crate::clock;
-use crate::error::WITHHELD_VOTE;
-use crate::limits::CLOCK_SKEW_WARN_MS;
+use crate::base::clock;
+use crate::base::error::WITHHELD_VOTE;
+use crate::base::limits::CLOCK_SKEW_WARN_MS;
 
 use super::groups::Claim;
 use super::groups::Group;
@@ -231,7 +231,7 @@ fn backup(responders: &[&ProbedNode]) -> Option<Backup> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp_client::Info;
+    use crate::net::resp_client::Info;
 
     /// Node 1 leads at index 100, and node 2 has 90 entries. `overrides` comes first, so its fields win.
     fn node(id: u64, overrides: &str) -> ProbedNode {

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate::limits::DIGEST_SWEEP_MS_MIN;
+use quorate::base::limits::DIGEST_SWEEP_MS_MIN;
 
 use crate::kit::{Cluster, SMALL_LOG, TEST_TIMEOUT, Volume, bulk, command, ok};
 

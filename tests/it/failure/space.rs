@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::checkpoint::Store;
+use quorate::storage::checkpoint::Store;
 
 use super::{ARGS, check, check_restarted, set};
 use crate::kit::{Node, Volume, eventually, ok};

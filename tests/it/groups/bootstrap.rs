@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::limits::VERSION_POLL_MS;
-use quorate::log::meta::Meta;
+use quorate::base::limits::VERSION_POLL_MS;
+use quorate::storage::log::meta::Meta;
 
 use super::{await_groups, bootstrap_groups, expect, nodes_of, split_command, split_off};
 use crate::kit::{Cluster, command, eventually, format_reply, ok};

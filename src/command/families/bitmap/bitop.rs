@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Text, Value};
+use crate::data::value::{Text, Value};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::bytes_of;
 use super::vector::with_simd;

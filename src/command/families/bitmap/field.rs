@@ -2,7 +2,7 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::{bits, bytes_of, grow, offset};
 

@@ -14,12 +14,12 @@ pub(in crate::command) use specs::SPECS;
 
 use std::borrow::Cow;
 
+use crate::base::limits::BULK_BYTES_MAX;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::limits::BULK_BYTES_MAX;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::StringRef;
+use crate::data::value::StringRef;
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The bytes of a string; empty for a missing key.
 fn bytes_of(text: Option<StringRef<'_>>) -> Cow<'_, [u8]> {

@@ -1,6 +1,6 @@
 //! Distances along the surface of a sphere.
 
-use crate::resp::{Error, Reply};
+use crate::net::resp::{Error, Reply};
 
 use super::grid::Point;
 

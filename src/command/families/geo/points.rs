@@ -4,8 +4,8 @@ use crate::command::context::Context;
 use crate::command::families::argument::float;
 use crate::command::families::zset;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::SortedSet;
+use crate::data::value::SortedSet;
+use crate::net::resp::{Args, Error, Reply};
 
 use super::distance::{self, Origin};
 use super::grid::{LATITUDE_MAX, LONGITUDE_MAX, Point};

@@ -2,7 +2,7 @@
 //!
 //! As in Valkey, an edge is a straight line in longitude and latitude, so none crosses the antimeridian.
 
-use crate::resp::{Args, Error, parse_int};
+use crate::net::resp::{Args, Error, parse_int};
 
 use super::distance::Origin;
 use super::grid::{Cell, Point, STEPS_MAX};

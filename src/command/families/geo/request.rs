@@ -2,8 +2,8 @@
 
 use crate::command::families::argument::integer;
 use crate::command::spec::KeyScope;
-use crate::resp::{Args, Error, parse_double};
-use crate::value::SortedSet;
+use crate::data::value::SortedSet;
+use crate::net::resp::{Args, Error, parse_double};
 
 use super::area::Shape;
 use super::distance;

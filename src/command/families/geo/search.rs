@@ -6,8 +6,8 @@ use std::ops::Range;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Reply};
-use crate::value::{Kind, SortedSet};
+use crate::data::value::{Kind, SortedSet};
+use crate::net::resp::{Args, Reply};
 
 use super::area::Area;
 use super::distance::{self, Origin};

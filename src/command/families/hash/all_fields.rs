@@ -4,8 +4,8 @@ use crate::command::context::Context;
 use crate::command::families::argument::negatable;
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::Fields;
+use crate::data::value::Fields;
+use crate::net::resp::{Args, Error, Reply};
 
 use super::fields::fields;
 

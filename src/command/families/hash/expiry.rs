@@ -3,13 +3,13 @@
 //! A field counts as missing as soon as it expires. The leader proposes its removal, as it does for keys; a write to
 //! the field removes it first.
 
+use crate::base::limits::EXPIRE_SCAN_KEYS;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{Unit, reported};
 use crate::command::spec::{Handler, Outcome};
-use crate::limits::EXPIRE_SCAN_KEYS;
-use crate::resp::{Args, Error, Reply};
-use crate::value::Hash;
+use crate::data::value::Hash;
+use crate::net::resp::{Args, Error, Reply};
 
 use super::request::{Command, Condition, Lifetime, Request, parse_expiry};
 

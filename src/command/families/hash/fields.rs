@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{Extended, Fields, Hash, Kind};
+use crate::data::value::{Extended, Fields, Hash, Kind};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// The unexpired fields of the hash at argument 1, for a read.
 #[inline]

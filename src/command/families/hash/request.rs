@@ -1,7 +1,7 @@
 //! Parses the arguments of field expiry commands.
 
 use crate::command::expiry::{self, Unit};
-use crate::resp::{Args, Error, parse_int};
+use crate::net::resp::{Args, Error, parse_int};
 
 /// The latest time at which a field may expire, as in Redis: 46 bits of ms.
 const AT_MS_MAX: u64 = (1 << 46) - 1;

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::StringRef;
+use crate::data::value::StringRef;
+use crate::net::resp::{Args, Error, Reply};
 
 use super::estimate::{self, Histogram};
 use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch};

@@ -11,7 +11,7 @@
 //! The low bits of an element's hash select a register. The register holds the highest number of trailing zeros, plus
 //! 1, seen in the remaining bits.
 
-use crate::resp::Error;
+use crate::net::resp::Error;
 
 use super::{dense, sparse, vector};
 

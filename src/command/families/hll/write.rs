@@ -2,8 +2,8 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{StringRef, Text, Value};
+use crate::data::value::{StringRef, Text, Value};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::sketch::{self, HllEncoding, REGISTERS, RegisterUpdate, Sketch};
 use super::{dense, sparse};

@@ -1,9 +1,9 @@
 //! `DBSIZE`, `FLUSHDB`, `FLUSHALL` and `SWAPDB`. Each shard runs them on its own part.
 
+use crate::base::limits::DATABASES;
 use crate::command::context::{Context, MIXED_DB_KINDS};
 use crate::command::spec::Outcome;
-use crate::limits::DATABASES;
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::rename::database_index;
 

@@ -1,17 +1,17 @@
 //! `DUMP` and `RESTORE`. Payloads use the RDB format (`rdb/`), so they are interchangeable with Redis'.
 
+use crate::base::legacy;
+use crate::base::limits::EXPIRY_MS_MAX;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::invalid_time;
 use crate::command::mutation;
 use crate::command::spec::Outcome;
-use crate::legacy;
-use crate::limits::EXPIRY_MS_MAX;
-use crate::rdb::{
+use crate::data::rdb::{
     RdbFormat, custom_load_error, read_value_with_rules, seal, unseal, version_of, write_value,
 };
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{ImageReader, Value, ValueRef};
+use crate::data::value::{ImageReader, Value, ValueRef};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::stream;
 

@@ -23,7 +23,7 @@ pub(in crate::command) use specs::{RESTORE_IDS, SPECS};
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Reply};
+use crate::net::resp::{Args, Reply};
 
 fn del<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let removed = args.iter_from(1).enumerate().filter(|(number, key)| {

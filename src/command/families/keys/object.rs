@@ -3,12 +3,12 @@
 //! Each node records accesses locally, and only if the `maxmemory-policy` needs them. Otherwise `IDLETIME` and `FREQ`
 //! return an error.
 
+use crate::base::config::EvictionOrder;
+use crate::base::key_version::Version;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
-use crate::config::EvictionOrder;
-use crate::keyspace::{Clock, EntryRef};
-use crate::resp::{Args, Error, Reply};
-use crate::version::Version;
+use crate::data::keyspace::{Clock, EntryRef};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::specs::{SECOND, spec};
 

@@ -1,9 +1,9 @@
 //! Renaming, copying and moving keys.
 
+use crate::base::limits::DATABASES;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::limits::DATABASES;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 const SAME_OBJECT: Error = Error::fixed("ERR source and destination objects are the same");
 

@@ -11,12 +11,12 @@
 //! Cursor 0 starts and ends a scan. A key that exists throughout is returned exactly once, unless the shard count
 //! changes: an older cursor then restarts the scan.
 
+use crate::base::glob;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::glob;
-use crate::keyspace::{EntryRef, SCAN_ORDER_BITS};
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::data::keyspace::{EntryRef, SCAN_ORDER_BITS};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::scan::ONLY_HSCAN;
 
@@ -188,8 +188,8 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+    use crate::base::slot::{shard_of, slot_of};
     use crate::command::golden::Scene;
-    use crate::slot::{shard_of, slot_of};
 
     /// One call of SCAN on the shard that the cursor names: the next cursor, and the keys.
     fn call(scenes: &mut [Scene], cursor: u64, count: usize) -> (u64, Vec<String>) {

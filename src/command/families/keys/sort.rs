@@ -8,12 +8,12 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::base::slot::slot_of;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{KeyScope, Outcome};
-use crate::resp::{Args, Error, Reply, parse_double, parse_int};
-use crate::slot::slot_of;
-use crate::value::{Kind, List, Member, ValueRef};
+use crate::data::value::{Kind, List, Member, ValueRef};
+use crate::net::resp::{Args, Error, Reply, parse_double, parse_int};
 
 /// An element with its sort keys.
 struct Item<'v> {
@@ -294,7 +294,7 @@ fn look_up<'k>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Decoder;
+    use crate::net::resp::Decoder;
 
     #[test]
     fn a_tag_in_every_pattern_keeps_a_sort_in_its_slot() {

@@ -3,7 +3,7 @@
 use crate::command::context::Context;
 use crate::command::expiry::{Condition, Unit, invalid_time, reported};
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::super::hash::remove_expired as remove_fields;
 

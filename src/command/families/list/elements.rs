@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, integer, negatable, slice};
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::List;
+use crate::data::value::List;
+use crate::net::resp::{Args, Error, Reply};
 
 pub(super) fn llen<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let list = context.read::<List>(args.get(1))?;

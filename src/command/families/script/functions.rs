@@ -1,12 +1,12 @@
 //! `FUNCTION`: libraries in the catalog.
 
+use crate::base::glob;
+use crate::base::limits::LIBRARIES_BYTES_MAX;
 use crate::catalog::{Catalog, Change, Function, Library};
 use crate::command::context::Context;
+use crate::command::lua::{self, ScriptFlags};
 use crate::command::spec::Outcome;
-use crate::glob;
-use crate::limits::LIBRARIES_BYTES_MAX;
-use crate::lua::{self, ScriptFlags};
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::{limits, payload};
 

@@ -8,7 +8,7 @@ pub(in crate::command) mod scripts;
 mod tests;
 
 use crate::catalog::{Catalog, version};
-use crate::lua::{self, Limits};
+use crate::command::lua::{self, Limits};
 
 /// The engine version and the limits at a catalog's log position.
 pub(in crate::command) fn limits(catalog: &Catalog) -> Limits {

@@ -1,9 +1,9 @@
 //! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`, interchangeable with Redis'. For each library it has the byte
 //! 245 and the source code as a string.
 
-use crate::limits::LIBRARIES_BYTES_MAX;
-use crate::rdb::{FUNCTIONS_VERSION, Reader, put_string, seal, unseal};
-use crate::resp::Error;
+use crate::base::limits::LIBRARIES_BYTES_MAX;
+use crate::data::rdb::{FUNCTIONS_VERSION, Reader, put_string, seal, unseal};
+use crate::net::resp::Error;
 
 /// The opcode before each library.
 const LIBRARY: u8 = 245;

@@ -3,9 +3,9 @@
 use sha1::{Digest, Sha1};
 
 use crate::command::context::Context;
+use crate::command::lua;
 use crate::command::spec::Outcome;
-use crate::lua;
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::limits;
 

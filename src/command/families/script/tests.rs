@@ -3,7 +3,7 @@
 use crate::catalog::version;
 use crate::command::golden::Scene;
 use crate::command::{Flags, Route, Spec, public};
-use crate::resp::OwnedArgs;
+use crate::net::resp::OwnedArgs;
 
 fn call(scene: &mut Scene, words: &[&str]) -> String {
     let reply = scene.run(OwnedArgs::new(words).args());

@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::at_least;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{EncodingLimits, Kind, Member, Set};
+use crate::data::value::{EncodingLimits, Kind, Member, Set};
+use crate::net::resp::{Args, Error, Reply};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operation {

@@ -4,8 +4,8 @@ use crate::command::context::Context;
 use crate::command::families::argument::{count, negatable};
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Kind, Member, Set};
+use crate::data::value::{Kind, Member, Set};
+use crate::net::resp::{Args, Error, Reply};
 
 pub(super) fn sadd<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     let key = args.get(1);

@@ -1,12 +1,14 @@
 //! Appending to and trimming a stream.
 
+use crate::base::limits::{
+    STREAM_ENTRY_BYTES_MAX, STREAM_TRIM_BLOCKS_MAX, STREAM_TRIM_ENTRIES_MAX,
+};
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::Outcome;
-use crate::limits::{STREAM_ENTRY_BYTES_MAX, STREAM_TRIM_BLOCKS_MAX, STREAM_TRIM_ENTRIES_MAX};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
+use crate::data::value::{EncodingLimits, References, Stream, StreamId, Trim, TrimTo};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::idempotency::{self, Message};
 use super::{delete, ids};

@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Stream, StreamId};
+use crate::data::value::{Stream, StreamId};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 

@@ -4,8 +4,8 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::at_least;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{Claim, Claimed, Stream, StreamId};
+use crate::data::value::{Claim, Claimed, Stream, StreamId};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::{CONSUMER_CREATED, ids, rules};
 

@@ -2,8 +2,8 @@
 
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{References, Stream, StreamId};
+use crate::data::value::{References, Stream, StreamId};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::ids;
 

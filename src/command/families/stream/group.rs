@@ -4,8 +4,8 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Group, Stream, StreamId};
+use crate::data::value::{Group, Stream, StreamId};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 

@@ -4,12 +4,12 @@ use std::borrow::Cow;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
+use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::Outcome;
-use crate::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Idempotency, IdempotencyWindow, Stream, StreamId};
+use crate::data::value::{Idempotency, IdempotencyWindow, Stream, StreamId};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 

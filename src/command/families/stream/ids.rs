@@ -1,7 +1,7 @@
 //! Parsing and formatting of stream ids, and shared replies and errors.
 
-use crate::resp::{Args, Error, Reply};
-use crate::value::{StreamEntry, StreamId};
+use crate::data::value::{StreamEntry, StreamId};
+use crate::net::resp::{Args, Error, Reply};
 
 const INVALID: Error = Error::fixed("ERR Invalid stream ID specified as stream command argument");
 

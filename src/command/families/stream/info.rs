@@ -6,8 +6,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Consumer, Group, Idempotency, Pending, Stream, StreamId, StreamRules};
+use crate::data::value::{Consumer, Group, Idempotency, Pending, Stream, StreamId, StreamRules};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::{ids, rules};
 

@@ -28,7 +28,7 @@ mod tests;
 use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Group, Keys, Route, Spec};
-use crate::value::StreamRules;
+use crate::data::value::StreamRules;
 
 /// The rules of consumer groups at this log position.
 pub(in crate::command) fn rules(context: &Context<'_>) -> StreamRules {

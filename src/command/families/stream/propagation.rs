@@ -7,9 +7,9 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Spec;
-use crate::keyspace::{EntryRef, Event, Propagated};
-use crate::resp::{Args, Reply, parse_int};
-use crate::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, TrimTo};
+use crate::data::keyspace::{EntryRef, Event, Propagated};
+use crate::data::value::{EncodingLimits, Group, References, Stream, StreamId, Trim, TrimTo};
+use crate::net::resp::{Args, Reply, parse_int};
 
 use super::add::{Options, Syntax};
 use super::request::Request;

@@ -6,8 +6,8 @@ use crate::catalog::version;
 use crate::command::blocking::BlockingSpec;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Stream, StreamId, ValueRef};
+use crate::data::value::{Stream, StreamId, ValueRef};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::ids;
 use super::request::{Request, UNBALANCED, reply};

@@ -6,8 +6,8 @@
 use crate::command::blocking::{BlockingSpec, GroupReader};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRef};
+use crate::data::value::{Claim, Group, Pending, Stream, StreamId, StreamRules, ValueRef};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::request::{Reader, Request, reply};
 use super::{CONSUMER_CREATED, ids, rules};

@@ -2,7 +2,7 @@
 
 use crate::command::blocking::check_timeout_ms;
 use crate::command::families::argument::integer;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key .. id ..`. `XREADGROUP` adds `GROUP group consumer`, `[CLAIM
 /// min-idle-time]` and `[NOACK]`.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::catalog::{Change, version};
 use crate::command::golden::Scene;
 use crate::command::golden::grammar::with_args;
-use crate::keyspace::Keyspace;
-use crate::value::{ImageReader, Value};
+use crate::data::keyspace::Keyspace;
+use crate::data::value::{ImageReader, Value};
 
 /// Runs commands separated by `; `. Returns the last reply, with spaces for line ends.
 fn run(scene: &mut Scene, lines: &str) -> String {

@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
+use crate::net::resp::{Args, Error, Reply};
 
 /// Hexadecimal digits of a digest.
 const DIGEST_LENGTH: usize = 16;

@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::expiry::{Unit, expiry_at};
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{Extended, StringRef, Text, Value};
+use crate::data::value::{Extended, StringRef, Text, Value};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 const CROSSED_BOUNDS: Error = Error::fixed("ERR LBOUND can't be greater than UBOUND");
 

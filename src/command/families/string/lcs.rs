@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use crate::base::limits::BULK_BYTES_MAX;
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::limits::BULK_BYTES_MAX;
-use crate::resp::{Args, Error, Reply, parse_int};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 /// A common run: its first and last offset in each string.
 type Match = ([usize; 2], [usize; 2]);

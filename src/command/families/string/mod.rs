@@ -18,12 +18,12 @@ pub(in crate::command) use set::compares;
 pub use set::keeps_ttl;
 pub(in crate::command) use specs::SPECS;
 
+use crate::base::limits::{BULK_BYTES_MAX, SHARED_BYTES_MIN};
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::keyspace::EntryRef;
-use crate::limits::{BULK_BYTES_MAX, SHARED_BYTES_MIN};
-use crate::resp::{Args, Error, Reply};
-use crate::value::StringRef;
+use crate::data::keyspace::EntryRef;
+use crate::data::value::StringRef;
+use crate::net::resp::{Args, Error, Reply};
 
 fn get<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     Ok(match context.read_string(args.get(1))? {

@@ -2,8 +2,8 @@
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{Extended, Text, Value};
+use crate::data::value::{Extended, Text, Value};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 pub(super) fn incr<'k>(context: &'k mut Context<'_>, args: Args<'_>) -> Outcome<'k> {
     increment(context, args.get(1), 1)

@@ -4,8 +4,8 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::expiry::{Unit, expiry_at};
 use crate::command::spec::{Outcome, Spec};
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{StringRef, Text, Value};
+use crate::data::value::{StringRef, Text, Value};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::condition::Comparison;
 

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use crate::command::context::Context;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_int};
-use crate::value::{StringRef, Text, Value};
+use crate::data::value::{StringRef, Text, Value};
+use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::check_length;
 

@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::float;
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply};
-use crate::value::{EncodingLimits, Kind, SortedSet};
+use crate::data::value::{EncodingLimits, Kind, SortedSet};
+use crate::net::resp::{Args, Error, Reply};
 
 const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (NaN)");
 

@@ -8,8 +8,8 @@ use crate::catalog::version;
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, integer};
 use crate::command::spec::Outcome;
-use crate::resp::{Args, Error, Reply, parse_double};
-use crate::value::{Kind, Set, SortedSet, ValueRef};
+use crate::data::value::{Kind, Set, SortedSet, ValueRef};
+use crate::net::resp::{Args, Error, Reply, parse_double};
 
 use super::pairs::Pairs;
 

@@ -4,8 +4,8 @@
 use crate::command::blocking::{BlockingSpec, parse_timeout_s};
 use crate::command::context::Context;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Reply};
-use crate::value::ValueRef;
+use crate::data::value::ValueRef;
+use crate::net::resp::{Args, Reply};
 
 use super::pop::{self, End};
 

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use crate::base::legacy::zset::{Leaves, MEMBERS_MAX};
 use crate::command::families::argument::slice;
-use crate::legacy::zset::{Leaves, MEMBERS_MAX};
-use crate::resp::{Error, parse_double};
-use crate::value::SortedSet;
+use crate::data::value::SortedSet;
+use crate::net::resp::{Error, parse_double};
 
 /// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::resp::Reply;
+use crate::net::resp::Reply;
 
 /// Collects members: alone, each followed by its score (RESP2), or as pairs (RESP3).
 pub(super) struct Pairs<'k> {

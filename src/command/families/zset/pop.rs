@@ -3,8 +3,8 @@
 use crate::command::context::Context;
 use crate::command::families::argument::{at_least, count, counted_keys};
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{SortedSet, Text};
+use crate::data::value::{SortedSet, Text};
+use crate::net::resp::{Args, Error, Reply};
 
 /// An end of a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

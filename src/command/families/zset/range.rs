@@ -5,8 +5,8 @@ use std::ops::Range;
 use crate::command::context::Context;
 use crate::command::families::argument::integer;
 use crate::command::spec::{Handler, Outcome};
-use crate::resp::{Args, Error, Reply};
-use crate::value::{Kind, SortedSet};
+use crate::data::value::{Kind, SortedSet};
+use crate::net::resp::{Args, Error, Reply};
 
 use super::bound::{Bounds, By};
 use super::pairs::Pairs;

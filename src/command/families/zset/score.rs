@@ -4,8 +4,8 @@ use crate::command::context::Context;
 use crate::command::families::argument::negatable;
 use crate::command::families::{random, scan};
 use crate::command::spec::{Group, Handler, Outcome};
-use crate::resp::{Args, Error, Reply, format_double};
-use crate::value::SortedSet;
+use crate::data::value::SortedSet;
+use crate::net::resp::{Args, Error, Reply, format_double};
 
 use super::pairs::Pairs;
 

@@ -1,0 +1,223 @@
+//! Configures and starts an embedded node.
+
+use std::fmt;
+use std::path::Path;
+
+use crossbeam::channel::bounded;
+
+use crate::base::address::NodeAddress;
+use crate::base::config::{Config, Consistency, Durability};
+use crate::base::error::{Fatal, advice};
+use crate::net::discovery::{self, Discover};
+use crate::server::assembly::Parts;
+use crate::server::assembly::placement;
+use crate::server::socket::Listening;
+
+use super::node::{Node, start};
+
+/// The configuration of an embedded node. Created by [`Node::builder`].
+#[derive(Clone, Default)]
+pub struct Builder {
+    address: Option<String>,
+    /// Directive names and values. The last value for a name wins.
+    settings: Vec<(String, String)>,
+    /// An invalid argument, which `start` reports.
+    error: Option<String>,
+}
+
+impl Builder {
+    /// Sets the data directory. The default is `./quorate-data`. Only one node at a time can use a directory. A node
+    /// that finds existing data there restarts as the same member.
+    pub fn dir(mut self, dir: impl AsRef<Path>) -> Builder {
+        match dir.as_ref().to_str() {
+            Some(text) => self.setting("dir", text),
+            None => {
+                self.error = Some(format!("dir {:?} is not UTF-8", dir.as_ref()));
+                self
+            }
+        }
+    }
+
+    /// Sets the node's address in the cluster, `host:port` or `host:port@peerport`. The node listens for peers on that
+    /// host at the peer port, by default `port + 10000`. It listens for clients only if [`port`](Builder::port) is set.
+    /// Without an address the node is standalone.
+    pub fn address(mut self, address: impl Into<String>) -> Builder {
+        self.address = Some(address.into());
+        self
+    }
+
+    /// Opens a port for Redis clients, which see the same data as the application. It binds to the host of
+    /// [`address`](Builder::address), or to loopback without one. Use the same port as in the address, because other
+    /// nodes redirect clients there.
+    ///
+    /// `bind`, `maxclients` and related settings apply as in a server, and so does `protected-mode`, which rejects
+    /// remote clients by default. `SHUTDOWN` stops the node, not the application.
+    pub fn port(self, port: u16) -> Builder {
+        self.setting("port", &port.to_string())
+    }
+
+    /// Bootstraps a cluster from the nodes at these addresses, including this one. Give every node the same list.
+    /// Ignored once the node has data.
+    pub fn peers<I>(self, peers: I) -> Builder
+    where
+        I: IntoIterator<Item: AsRef<str>>,
+    {
+        self.setting("cluster-peers", &joined(peers))
+    }
+
+    /// Sets how many of the [`peers`](Builder::peers) must be present to bootstrap. The default is all of them.
+    pub fn expect(self, count: usize) -> Builder {
+        self.setting("expect", &count.to_string())
+    }
+
+    /// Joins the cluster of these members, at least one of which must respond. Ignored once the node has data.
+    pub fn join<I>(self, members: I) -> Builder
+    where
+        I: IntoIterator<Item: AsRef<str>>,
+    {
+        self.setting("join", &joined(members))
+    }
+
+    /// Bootstraps a cluster with the nodes that `source` finds, once [`expect`](Builder::expect) of them are present,
+    /// or joins their existing cluster. For the built-in sources, use the `discover` setting instead. `source` is
+    /// consumed by the first node that starts from this builder or a clone.
+    pub fn discover(self, source: impl Discover + 'static) -> Builder {
+        let word = discovery::register(Box::new(source));
+        self.setting("discover", &word)
+    }
+
+    /// Sets the number of event-loop threads, each of which owns a shard of the keys. The default is 1. With three or
+    /// more, the first is dedicated to Raft. Threads are pinned only if `core-list` is set.
+    pub fn cores(self, cores: usize) -> Builder {
+        self.setting("cores", &cores.to_string())
+    }
+
+    /// Sets the durability level of writes, which a session or call can override. The default is `High`.
+    pub fn durability(self, level: Durability) -> Builder {
+        self.setting("durability", level.name())
+    }
+
+    /// Sets the consistency level of reads, which a session or call can override. The default is `Linearizable`.
+    pub fn consistency(self, level: Consistency) -> Builder {
+        self.setting("consistency", &level.to_string())
+    }
+
+    /// Sets the shared secret that authenticates the cluster's nodes. Without a secret or TLS, peers on other machines
+    /// are rejected.
+    pub fn secret(self, secret: &str) -> Builder {
+        self.setting("cluster-secret", secret)
+    }
+
+    /// Sets any configuration directive, with its value in `CONFIG SET` syntax. By default, `peer-port`, `bind` and
+    /// `announce-address` are derived from [`address`](Builder::address).
+    pub fn setting(mut self, name: &str, value: &str) -> Builder {
+        self.settings.push((name.into(), value.into()));
+        self
+    }
+
+    /// Starts the node, and waits until its cores run, its log is open and it listens for peers. Calls can be made at
+    /// once, but may wait until the node is [ready](Node::ready).
+    ///
+    /// The node only spawns threads and installs no signal handlers. It logs to `tracing`, but installs no subscriber.
+    ///
+    /// # Errors
+    /// Returns [`Fatal`] if a setting is invalid, the directory is in use, corrupt or not writable, the peer port is
+    /// taken, or the kernel refuses the `io-backend`. Nothing is left running.
+    pub fn start(self) -> Result<Node, Fatal> {
+        let config = self.config()?;
+        let (layout, cpus) = placement::of_embedded(&config);
+        for notice in config.notices() {
+            tracing::warn!("{notice}");
+        }
+        let node = supervise(Parts {
+            listening: Listening::of(&config)?,
+            config,
+            layout,
+            cpus,
+            service: None,
+        })?;
+        node.wait_started()?;
+        Ok(node)
+    }
+
+    fn config(self) -> Result<Config, Fatal> {
+        if let Some(error) = self.error {
+            return Err(Fatal::Setup(error));
+        }
+        // No port for clients unless one is given.
+        let mut pairs = vec![("port", "0".to_string())];
+        match self.address {
+            Some(text) => {
+                let address: NodeAddress = text.parse().map_err(Fatal::Setup)?;
+                pairs.extend([
+                    ("peer-port", address.peer_port.to_string()),
+                    ("announce-address", address.to_string()),
+                    ("bind", address.host),
+                ]);
+            }
+            None => {
+                let members = ["cluster-peers", "join", "discover"];
+                let needs_address = |(name, _): &(String, String)| members.contains(&&name[..]);
+                if self.settings.iter().any(needs_address) {
+                    let text = "a member of a cluster needs an address: Builder::address";
+                    return Err(Fatal::Setup(text.into()));
+                }
+            }
+        }
+        if self.settings.iter().any(|(name, _)| name == "http-port") {
+            let text = "http-port is not supported in an embedded node: start http::Server beside the node";
+            return Err(Fatal::Setup(text.into()));
+        }
+        let given = self.settings.iter();
+        pairs.extend(given.map(|(name, value)| (name.as_str(), value.clone())));
+        let pairs: Vec<(String, String)> = pairs
+            .into_iter()
+            .map(|(name, value)| (name.to_string(), value))
+            .collect();
+        Config::from_pairs(&pairs)
+    }
+}
+
+impl fmt::Debug for Builder {
+    /// Omits the values, which may be secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.settings.iter().map(|(name, _)| &name[..]).collect();
+        f.debug_struct("Builder")
+            .field("address", &self.address)
+            .field("settings", &names)
+            .finish()
+    }
+}
+
+fn joined<I>(addresses: I) -> String
+where
+    I: IntoIterator<Item: AsRef<str>>,
+{
+    let mut text = String::new();
+    for address in addresses {
+        text.push_str(address.as_ref());
+        text.push(' ');
+    }
+    text
+}
+
+/// Starts the node on a supervisor thread, which waits for it to exit and logs a failure.
+fn supervise(parts: Parts) -> Result<Node, Fatal> {
+    let (started, outcome) = bounded(1);
+    let supervisor = move || match start(parts) {
+        Ok((node, running)) => {
+            // The send cannot fail: the builder is waiting.
+            drop(started.send(Ok(node)));
+            if let Err(reason) = running.wait() {
+                tracing::error!("node failed: {reason}");
+            }
+        }
+        Err(error) => drop(started.send(Err(error))),
+    };
+    std::thread::Builder::new()
+        .name("node".into())
+        .spawn(supervisor)
+        .map_err(|error| Fatal::Setup(format!("cannot start: {error}{}", advice(&error))))?;
+    let died = || Fatal::Setup("the node's startup thread panicked".into());
+    outcome.recv().map_err(|_| died())?
+}

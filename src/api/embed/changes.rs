@@ -1,0 +1,111 @@
+//! The change feed for embedding applications.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use crate::base::sync::block_on;
+use crate::features::changes::{ChangeSet, Consumer, Gone};
+
+/// Key changes in log order, from [`Node::changes`](super::Node::changes). Use it as a blocking iterator, or await
+/// [`Changes::next_set`]. The feed ends when the node stops.
+///
+/// Each item holds the changes of one log index. A consumer that stores that index with its results can resume after
+/// it, even after a restart or on another node: indexes are the same on all nodes.
+///
+/// ```
+/// use quorate::Node;
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// let node = Node::builder()
+///     .dir(folder.path())
+///     .setting("change-feed-size", "100mb")
+///     .start()?;
+/// node.ready().wait()?;
+/// let mut changes = node.changes(0)?;
+/// node.execute(["SET", "greeting", "hello"]).wait()?;
+///
+/// let set = changes.next().ok_or("the node has stopped")??;
+/// assert_eq!(set.changes[0].key.as_deref(), Some(&b"greeting"[..]));
+/// assert_eq!(set.changes[0].event, "set");
+///
+/// // Later, or elsewhere.
+/// let mut rest = node.changes(set.index + 1)?;
+/// node.execute(["DEL", "greeting"]).wait()?;
+/// assert_eq!(rest.next().ok_or("the node has stopped")??.changes[0].event, "del");
+/// # node.stop().wait()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// An error reports a gap: the changes are older than `change-feed-size` retains, or the node has installed another
+/// node's checkpoint. The error gives the index at which the feed resumes. Re-read the keys before continuing.
+///
+/// In a partitioned cluster each group has a separate feed, which only its nodes serve. A change without a key and with
+/// the event `split:SLOT` means that the slots from `SLOT` on have moved to the group `SLOT`. Nodes of the new group
+/// then emit `group:SLOT`. To read the other group's feed, request the split's index from one of its nodes.
+///
+/// Writes acknowledged at `low` or `medium` may be lost if the machines of a quorum crash. The log then reuses their
+/// indexes for other changes. A forced recovery, in contrast, is reported as [`Gone`] from cluster version 3 on.
+pub struct Changes {
+    consumer: Consumer,
+    sets: VecDeque<ChangeSet>,
+}
+
+impl Changes {
+    pub(super) fn new(consumer: Consumer) -> Changes {
+        Changes {
+            consumer,
+            sets: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next change set, or `None` once the node has stopped.
+    ///
+    /// # Errors
+    /// Some changes are missing. The feed resumes after them.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses no changes.
+    pub async fn next_set(&mut self) -> Option<Result<ChangeSet, Gone>> {
+        poll_fn(|context| self.poll_set(context)).await
+    }
+
+    fn poll_set(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ChangeSet, Gone>>> {
+        loop {
+            if let Some(set) = self.sets.pop_front() {
+                return Poll::Ready(Some(Ok(set)));
+            }
+            match ready!(self.poll_batch(context)) {
+                None => return Poll::Ready(None),
+                Some(Ok(sets)) => self.sets = sets.into(),
+                Some(Err(gap)) => return Poll::Ready(Some(Err(gap))),
+            }
+        }
+    }
+
+    /// Returns the next batch of change sets. The first batch may be empty.
+    pub(crate) fn poll_batch(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
+        self.consumer.poll_next(context)
+    }
+}
+
+impl Iterator for Changes {
+    type Item = Result<ChangeSet, Gone>;
+
+    /// Blocks, so do not call it from async code.
+    fn next(&mut self) -> Option<Result<ChangeSet, Gone>> {
+        block_on(self.next_set())
+    }
+}
+
+impl fmt::Debug for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Changes").finish_non_exhaustive()
+    }
+}

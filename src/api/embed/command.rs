@@ -1,0 +1,221 @@
+//! Custom commands defined by the application.
+
+use std::fmt;
+
+use crate::command::custom::Function;
+use crate::command::{Flags, Keys, custom};
+use crate::net::resp::{self, Protocol, encode};
+use crate::server::inprocess::{Error, Reply, parse};
+
+/// A custom command, replicated like a built-in one: it is logged with its arguments, and every node executes it at the
+/// same log position on the same data. It is atomic, and runs only if a quorum commits it.
+///
+/// Redis clients, scripts and transactions call it by name. `COMMAND` lists it in the category `@scripting`. A user
+/// needs ACL permission for it and for the commands that it calls.
+///
+/// ```
+/// use quorate::{Command, Error, Node, Reply};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// // Before the first node of the process starts.
+/// Command::write("transfer", |replica, args| {
+///     let [_, from, to, amount] = args else { unreachable!("it has three arguments") };
+///     let left = replica.execute([&b"DECRBY"[..], from, amount])?;
+///     if left.as_int() < Some(0) {
+///         replica.execute([&b"INCRBY"[..], from, amount])?;
+///         return Err(Error::Command("POOR there is not enough".into()));
+///     }
+///     replica.execute([&b"INCRBY"[..], to, amount])
+/// })
+/// .args(3)
+/// .keys(1, 2)
+/// .register()?;
+///
+/// # let folder = tempfile::tempdir()?;
+/// let node = Node::builder().dir(folder.path()).start()?;
+/// node.execute(["SET", "ada", "10"]).wait()?;
+/// assert_eq!(node.execute(["TRANSFER", "ada", "bob", "4"]).wait()?, Reply::Int(4));
+/// assert!(node.execute(["TRANSFER", "ada", "bob", "7"]).wait().is_err());
+/// # node.stop().wait()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The command must be deterministic: it may depend only on its arguments, the data and [`Replica`]. Use no other clock
+/// or randomness, and keep state only in keys ([`State`](super::State)). Otherwise nodes diverge, which `INFO raft`
+/// reports as `raft_digest_alarm`. All nodes must register the same commands: a node that finds an unknown command in
+/// the log stops with an error. To change a command's behaviour, give the new version another name.
+///
+/// If the command panics, the caller gets an error and its changes are not rolled back. If it hangs or exits the
+/// process, it does so on every node and at every restart, until `skip-scripts-of-entry` names its log entry.
+pub struct Command {
+    name: String,
+    args: (usize, bool),
+    keys: Keys,
+    flags: Flags,
+    summary: String,
+    function: Function,
+}
+
+/// The execution context of a custom command.
+pub struct Replica<'r>(pub(super) &'r mut dyn custom::Replica);
+
+impl Replica<'_> {
+    /// Executes a command as part of this one. Any command that a script may call is allowed, except custom commands.
+    /// Its changes are not rolled back if this command fails later.
+    ///
+    /// # Errors
+    /// [`Error::Command`] with the command's error reply.
+    pub fn execute<I>(&mut self, args: I) -> Result<Reply, Error>
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        let request = crate::server::inprocess::Request::new(args)?;
+        reply_of(&self.0.call(request.args()))
+    }
+
+    /// The Unix time in milliseconds at which the leader accepted the command. It never decreases.
+    pub fn now_ms(&self) -> u64 {
+        self.0.now_ms()
+    }
+
+    /// A random number, the same on every node.
+    pub fn random(&mut self) -> u64 {
+        self.0.random()
+    }
+}
+
+impl Command {
+    /// Defines a write command. `run` receives the arguments, starting with the command name. Its error is returned to
+    /// the caller.
+    pub fn write<F>(name: &str, run: F) -> Command
+    where
+        F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
+    {
+        Command::new(name, Flags::WRITE.or(Flags::DENYOOM), run)
+    }
+
+    /// Defines a read-only command, which may call only read commands.
+    pub fn read<F>(name: &str, run: F) -> Command
+    where
+        F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
+    {
+        Command::new(name, Flags::READONLY, run)
+    }
+
+    fn new<F>(name: &str, flags: Flags, run: F) -> Command
+    where
+        F: Fn(&mut Replica<'_>, &[&[u8]]) -> Result<Reply, Error> + Send + Sync + 'static,
+    {
+        Command {
+            name: name.to_lowercase(),
+            args: (0, true),
+            keys: Keys::None,
+            flags,
+            summary: "A command of the application.".into(),
+            function: Box::new(move |replica, args| {
+                let args: Vec<&[u8]> = args.iter_from(0).collect();
+                let reply = run(&mut Replica(replica), &args);
+                reply
+                    .map(Into::into)
+                    .map_err(|error| resp::Error::new(error.text()))
+            }),
+        }
+    }
+
+    /// Requires exactly `count` arguments after the name. By default any number is accepted.
+    pub fn args(mut self, count: usize) -> Command {
+        self.args = (count, false);
+        self
+    }
+
+    /// Requires at least `count` arguments after the name.
+    pub fn at_least(mut self, count: usize) -> Command {
+        self.args = (count, true);
+        self
+    }
+
+    /// Declares the arguments `first` to `last`, counted from 1, as the only keys that the command accesses. Without
+    /// this declaration it may access any key, and all shards of the node pause while it runs.
+    pub fn keys(mut self, first: usize, last: usize) -> Command {
+        self.keys = Keys::Range {
+            first: first.clamp(1, i32::MAX as usize) as i32,
+            last: last.min(i32::MAX as usize) as i32,
+            step: 1,
+        };
+        self
+    }
+
+    /// Sets the summary for `COMMAND DOCS`.
+    pub fn summary(mut self, text: &str) -> Command {
+        self.summary = text.into();
+        self
+    }
+
+    /// Registers the command for all nodes that this process starts.
+    ///
+    /// # Errors
+    /// [`Error::Command`] if the name is taken or invalid, or a node has already been started.
+    pub fn register(self) -> Result<(), Error> {
+        let refuse = |reason: String| Err(Error::Command(format!("ERR {reason}")));
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
+        if !self
+            .name
+            .starts_with(|first: char| first.is_ascii_alphabetic())
+            || !self.name.bytes().all(is_name_byte)
+        {
+            return refuse(format!("'{}' cannot be the name of a command", self.name));
+        }
+        if custom::is_reserved(&self.name) {
+            return refuse(format!("there is a command '{}' already", self.name));
+        }
+        // The arity includes the command name.
+        let count = self.args.0.min(i32::MAX as usize - 1) as i32 + 1;
+        let arity = if self.args.1 { -count } else { count };
+        let (name, summary) = (self.name.leak(), self.summary.leak());
+        let spec = custom::spec(name, arity, self.flags, self.keys, summary);
+        custom::register(spec, self.function).or_else(refuse)
+    }
+}
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Command")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+fn reply_of(reply: &resp::Reply<'_>) -> Result<Reply, Error> {
+    let mut bytes = Vec::new();
+    encode(reply, Protocol::Resp3, &mut bytes);
+    match parse(&bytes) {
+        Some(Reply::Error(text)) => Err(Error::Command(text)),
+        Some(reply) => Ok(reply),
+        None => unreachable!("an encoded reply always parses"),
+    }
+}
+
+impl From<Reply> for resp::Reply<'static> {
+    fn from(reply: Reply) -> Self {
+        let all = |items: Vec<Reply>| items.into_iter().map(Into::into).collect();
+        match reply {
+            Reply::Nil => resp::Reply::Null,
+            Reply::Status(text) => {
+                let line = text.replace(['\r', '\n'], " ");
+                resp::Reply::Raw(format!("+{line}\r\n").into_bytes().into())
+            }
+            Reply::Bool(value) => resp::Reply::Bool(value),
+            Reply::Int(value) => resp::Reply::Int(value),
+            Reply::Double(value) => resp::Reply::Double(value),
+            Reply::Bytes(bytes) => resp::Reply::bulk_owned(bytes),
+            Reply::Array(items) => resp::Reply::Array(all(items)),
+            Reply::Set(items) => resp::Reply::Set(all(items)),
+            Reply::Map(pairs) => {
+                let pairs = pairs.into_iter().flat_map(|(key, value)| [key, value]);
+                resp::Reply::Map(all(pairs.collect()))
+            }
+            Reply::Error(text) => resp::Reply::Error(resp::Error::new(text)),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The future that `Map` operations return.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+
+use crate::base::config::{Consistency, Durability};
+use crate::base::sync::block_on;
+use crate::server::inprocess::{Call, Error};
+
+/// A call's overrides of the node's consistency and durability levels.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Levels {
+    consistency: Option<Consistency>,
+    durability: Option<Durability>,
+}
+
+impl Levels {
+    /// Applies the overrides to `call`.
+    pub fn apply(self, mut call: Call) -> Call {
+        if let Some(level) = self.consistency {
+            call = call.at(level);
+        }
+        if let Some(level) = self.durability {
+            call = call.with(level);
+        }
+        call
+    }
+}
+
+/// A pending [`Map`](super::Map) operation. Await it on any executor, or block with [`wait`](Asked::wait). Nothing is
+/// sent until it is first polled.
+///
+/// # Errors
+/// The same as for a [`Call`], and `WRONGTYPE` if the stored data does not match the map's types.
+///
+/// # Cancel safety
+/// The same as for a [`Call`].
+#[must_use = "nothing happens until it is awaited, or waited for"]
+pub struct Asked<T> {
+    levels: Levels,
+    stage: Stage<T>,
+}
+
+type StartFn<T> = Box<dyn FnOnce(Levels) -> BoxFuture<'static, Result<T, Error>> + Send>;
+
+enum Stage<T> {
+    New(Option<StartFn<T>>),
+    Running(BoxFuture<'static, Result<T, Error>>),
+}
+
+impl<T> Asked<T> {
+    pub(super) fn new<F>(start: impl FnOnce(Levels) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        Asked {
+            levels: Levels::default(),
+            stage: Stage::New(Some(Box::new(|levels| Box::pin(start(levels))))),
+        }
+    }
+
+    /// Sets the consistency level of the operation's reads.
+    pub fn at(mut self, consistency: Consistency) -> Self {
+        self.levels.consistency = Some(consistency);
+        self
+    }
+
+    /// Sets the durability level that the operation's writes must reach before it completes.
+    pub fn with(mut self, durability: Durability) -> Self {
+        self.levels.durability = Some(durability);
+        self
+    }
+
+    /// Blocks until the operation completes. Do not call it from async code.
+    ///
+    /// # Errors
+    /// See [`Asked`].
+    pub fn wait(self) -> Result<T, Error> {
+        block_on(self)
+    }
+}
+
+impl<T> Future for Asked<T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let levels = self.levels;
+        if let Stage::New(start) = &mut self.stage
+            && let Some(start) = start.take()
+        {
+            self.stage = Stage::Running(start(levels));
+        }
+        match &mut self.stage {
+            Stage::Running(future) => future.as_mut().poll(context),
+            Stage::New(_) => unreachable!("the call has started"),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Asked<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Asked")
+            .field("levels", &self.levels)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,98 @@
+//! The entry API of `Map`.
+
+use std::fmt;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::server::inprocess::Error;
+
+use super::Map;
+use super::call::Asked;
+use super::codec::{Codec, MessagePack};
+
+type Change<V> = Box<dyn FnMut(&mut V) + Send>;
+
+/// A key's entry in a [`Map`], from [`Map::entry`]. Nothing happens until the result of an `or_` method is awaited or
+/// waited for.
+///
+/// ```
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder().dir(folder.path()).start()?;
+/// let words = node.map::<String, u64>("words");
+/// for word in "to be or not to be".split(' ') {
+///     words.entry(word).and_modify(|count| *count += 1).or_insert(1).wait()?;
+/// }
+/// assert_eq!(words.get("to").wait()?, Some(2));
+/// # node.stop().wait()?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Entry<K, V, C = MessagePack> {
+    map: Map<K, V, C>,
+    key: Result<Vec<u8>, Error>,
+    changes: Vec<Change<V>>,
+}
+
+impl<K, V, C> Entry<K, V, C>
+where
+    K: Serialize + DeserializeOwned + Send + 'static,
+    V: Serialize + DeserializeOwned + Send + 'static,
+    C: Codec,
+{
+    pub(super) fn new(map: Map<K, V, C>, key: Result<Vec<u8>, Error>) -> Self {
+        Entry {
+            map,
+            key,
+            changes: Vec::new(),
+        }
+    }
+
+    /// Modifies the value if the key exists. `change` is called again after a concurrent write.
+    pub fn and_modify(mut self, change: impl FnMut(&mut V) + Send + 'static) -> Self {
+        self.changes.push(Box::new(change));
+        self
+    }
+
+    /// Inserts `value` if the key is absent. Returns the inserted or modified value.
+    pub fn or_insert(self, value: V) -> Asked<V>
+    where
+        V: Clone,
+    {
+        self.or_insert_with(move || value.clone())
+    }
+
+    /// Inserts the default value if the key is absent. Returns the inserted or modified value.
+    pub fn or_default(self) -> Asked<V>
+    where
+        V: Default,
+    {
+        self.or_insert_with(V::default)
+    }
+
+    /// Inserts the result of `make` if the key is absent. Returns the inserted or modified value.
+    pub fn or_insert_with(self, mut make: impl FnMut() -> V + Send + 'static) -> Asked<V> {
+        let mut changes = self.changes;
+        self.map.lazy_call(self.key, |map, key, levels| async move {
+            let changed = map.change(&key, levels, |found| {
+                Some(match found {
+                    None => make(),
+                    Some(mut value) => {
+                        changes.iter_mut().for_each(|change| change(&mut value));
+                        value
+                    }
+                })
+            });
+            Ok(changed.await?.expect("the closure always returns a value"))
+        })
+    }
+}
+
+impl<K, V, C> fmt::Debug for Entry<K, V, C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("map", &self.map)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,151 @@
+//! `maxmemory` of an embedded node. The test binary is the application, with the system allocator.
+
+use std::hint::black_box;
+use std::ops::Range;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::{Error, Node, Reply};
+use crate::base::config::Durability;
+
+const LIMIT_BYTES: u64 = 2 << 20;
+const VALUE_BYTES: u64 = 16_000;
+const KEYS_AT_LIMIT: u64 = LIMIT_BYTES / VALUE_BYTES;
+
+fn start(directory: &Path, cores: usize, settings: &[(&str, &str)]) -> Node {
+    let mut builder = Node::builder()
+        .dir(directory)
+        .cores(cores)
+        .durability(Durability::Low)
+        .setting("log-segment-size", "4mb")
+        .setting("maxmemory", &LIMIT_BYTES.to_string());
+    for (name, value) in settings {
+        builder = builder.setting(name, value);
+    }
+    let node = builder.start().unwrap();
+    node.ready().wait().unwrap();
+    node
+}
+
+/// Runs `command key value` for each key.
+fn write(node: &Node, command: &[&str], keys: Range<u64>) -> Result<(), Error> {
+    let value = "v".repeat(VALUE_BYTES as usize);
+    for key in keys {
+        let key = format!("key:{key}");
+        node.execute([command, &[&key, &value]].concat()).wait()?;
+    }
+    Ok(())
+}
+
+fn key_count(node: &Node) -> u64 {
+    node.execute(["DBSIZE"]).wait().unwrap().as_int().unwrap() as u64
+}
+
+fn info(node: &Node, field: &str) -> u64 {
+    let reply = node.execute(["INFO", "memory"]).wait().unwrap();
+    let mut lines = reply.as_str().unwrap().lines();
+    let value = lines.find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.unwrap().parse().unwrap()
+}
+
+fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn assert_evicted_to_limit(node: &Node) {
+    eventually("eviction", || key_count(node) <= KEYS_AT_LIMIT);
+    let keys = key_count(node);
+    assert!(keys > KEYS_AT_LIMIT / 2, "only {keys} keys are left");
+}
+
+fn is_oom(result: Result<(), Error>) -> bool {
+    result.is_err_and(|error| error.to_string().contains("OOM"))
+}
+
+#[test]
+fn eviction_keeps_the_dataset_at_the_limit_without_info() {
+    for (cores, eventual) in [(1, "1"), (4, "1"), (2, "0")] {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = [
+            ("maxmemory-policy", "allkeys-lru"),
+            ("eventual-databases", eventual),
+        ];
+        let node = start(folder.path(), cores, &settings);
+        write(&node, &["SET"], 0..3 * KEYS_AT_LIMIT).unwrap();
+        assert_evicted_to_limit(&node);
+        node.stop().wait().unwrap();
+    }
+}
+
+#[test]
+fn memory_of_the_application_and_of_another_node_does_not_count() {
+    let application = black_box(vec![1u8; 64 << 20]);
+    let folder = tempfile::tempdir().unwrap();
+    let large = start(&folder.path().join("large"), 1, &[("maxmemory", "0")]);
+    let small = start(
+        &folder.path().join("small"),
+        2,
+        &[("maxmemory-policy", "allkeys-lru")],
+    );
+    write(&large, &["SET"], 0..2 * KEYS_AT_LIMIT).unwrap();
+    assert!(info(&large, "used_memory") > LIMIT_BYTES);
+    write(&small, &["SET"], 0..KEYS_AT_LIMIT / 2).unwrap();
+    assert_eq!(key_count(&small), KEYS_AT_LIMIT / 2);
+    for field in ["used_memory", "used_memory_peak"] {
+        let bytes = info(&small, field);
+        assert!(
+            (LIMIT_BYTES / 3..LIMIT_BYTES).contains(&bytes),
+            "{field}: {bytes}"
+        );
+    }
+    drop(black_box(application));
+    small.stop().wait().unwrap();
+    large.stop().wait().unwrap();
+}
+
+/// A script borrows the keyspaces of all shards.
+#[test]
+fn noeviction_rejects_writes_at_the_limit_and_after_a_restart() {
+    let script = ["EVAL", "return redis.call('SET', ARGV[1], ARGV[2])", "0"];
+    for (cores, command) in [(1, &["SET"][..]), (4, &script)] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = start(folder.path(), cores, &[]);
+        assert!(is_oom(write(&node, command, 0..2 * KEYS_AT_LIMIT)));
+        assert!(key_count(&node) > KEYS_AT_LIMIT * 3 / 4);
+        node.stop().wait().unwrap();
+
+        let node = start(folder.path(), cores, &[]);
+        assert!(is_oom(write(
+            &node,
+            command,
+            1000..1000 + KEYS_AT_LIMIT / 2
+        )));
+        assert!(
+            node.execute(["FLUSHALL"])
+                .wait()
+                .as_ref()
+                .is_ok_and(Reply::is_ok)
+        );
+        eventually("a write is accepted", || {
+            write(&node, command, 0..1).is_ok()
+        });
+        node.stop().wait().unwrap();
+    }
+}
+
+#[test]
+fn evicted_keys_recorded_for_the_next_checkpoint_do_not_count() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(folder.path(), 1, &[("maxmemory-policy", "allkeys-random")]);
+    node.execute(["SAVE"]).wait().unwrap();
+    for number in 0..3 * KEYS_AT_LIMIT {
+        let key = format!("{number:0width$}", width = VALUE_BYTES as usize);
+        node.execute(["SET", &key, "v"]).wait().unwrap();
+    }
+    assert_evicted_to_limit(&node);
+    node.stop().wait().unwrap();
+}

@@ -1,0 +1,37 @@
+//! The embedding API, which the crate root re-exports and documents.
+//!
+//! Its paths and signatures are stable across releases (`tests/it/releases/paths.rs`).
+//!
+//! Not done here: starting the threads (`assembly`), and carrying calls to the cores (`inprocess`).
+
+mod builder;
+mod changes;
+mod command;
+pub mod map;
+mod node;
+mod ready;
+#[cfg(feature = "redis")]
+mod redis_traits;
+mod session;
+mod state;
+mod watch;
+
+#[cfg(test)]
+mod maxmemory_tests;
+#[cfg(test)]
+mod redis_tests;
+#[cfg(test)]
+mod tests;
+
+pub use builder::Builder;
+pub use changes::Changes;
+pub use command::{Command, Replica};
+pub use map::Map;
+pub use node::{Node, start};
+pub use ready::Ready;
+pub use session::Session;
+pub use state::State;
+pub use watch::{Event, Watch};
+
+pub use crate::server::assembly::{Ending, Parts, Running, placement};
+pub use crate::server::inprocess::{Call, Calls, Error, Reply, parse};

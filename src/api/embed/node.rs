@@ -1,0 +1,228 @@
+//! The application's handle to its node.
+
+use std::fmt;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use crate::base::error::Fatal;
+use crate::base::slot::{shard_of, slot_of};
+use crate::command::Spec;
+use crate::data::acl::Users;
+use crate::features::changes::group_of;
+use crate::node::ClusterView;
+use crate::server::assembly::{self, Ending, Handle, Parts, Running};
+use crate::server::inprocess::{Call, CallQueue, Calls, Error, Origin, Request};
+use crate::server::socket::ConnectionEvents;
+
+use super::builder::Builder;
+use super::changes::Changes;
+use super::ready::Ready;
+use super::session::Session;
+use super::watch::Watch;
+
+/// A node embedded in this process, with its cores, log and data. It runs standalone or as a member of a cluster.
+///
+/// A `Node` is a handle that is cheap to clone and usable from any thread. Dropping the last handle and the last
+/// [`Session`] requests a shutdown. Use [`Node::stop`] to also wait for it.
+#[derive(Clone)]
+pub struct Node(Arc<Handle>);
+
+/// Starts a node without a supervisor thread: the caller waits for it with [`Running::wait`]. The node accepts calls at
+/// once, and replies when it is ready.
+///
+/// # Errors
+/// The directory cannot be used, or the process has no descriptors or threads left.
+pub fn start(parts: Parts) -> Result<(Node, Running), Fatal> {
+    let (handle, running) = assembly::start(parts)?;
+    Ok((Node(Arc::new(handle)), running))
+}
+
+impl Node {
+    /// Waits until all cores run.
+    ///
+    /// # Errors
+    /// The node exited during startup.
+    pub(super) fn wait_started(&self) -> Result<(), Fatal> {
+        self.0.lifecycle.wait_started(self.0.layout.cores)
+    }
+
+    /// Returns a builder with the default settings.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// Executes a command, given as its name and arguments. All server commands are allowed, except those that act on a
+    /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`), or that need a [`Session`] (`MULTI`, `SELECT`,
+    /// ..).
+    ///
+    /// Concurrent calls are unordered. A call made after another has completed is ordered after it; at `linearizable`,
+    /// this also holds across nodes. Costs O(argument bytes) on the calling thread, plus the command's cost on its
+    /// core.
+    pub fn execute<I>(&self, args: I) -> Call
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        let checked = Request::new(args).and_then(|request| {
+            let spec = request.check(false)?;
+            Ok((request, spec))
+        });
+        match checked {
+            Ok((request, spec)) => {
+                let queue = self.queue_of(&request, spec).clone();
+                Call::new(Origin::Standalone(queue), request)
+            }
+            Err(error) => Call::refused(error),
+        }
+    }
+
+    /// Sends several commands together, in no particular order: see [`Calls`].
+    pub fn execute_all<I>(&self, commands: I) -> Calls
+    where
+        I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
+    {
+        let calls = commands.into_iter().map(|args| self.execute(args));
+        Calls::new(calls.collect())
+    }
+
+    /// Picks the queue of the core that owns the command's key, so that a read needs no cross-core hop.
+    fn queue_of(&self, request: &Request, spec: Option<&Spec>) -> &Arc<CallQueue> {
+        let shards = self.0.layout.shards;
+        let shard = match spec {
+            _ if shards == 1 => 0,
+            Some(spec) if spec.is_single_key() => shard_of(slot_of(request.args().get(1)), shards),
+            _ => self.next_shard(),
+        };
+        &self.0.queues[self.0.layout.core_of(shard)]
+    }
+
+    fn next_shard(&self) -> usize {
+        self.0.shard_next.fetch_add(1, Ordering::Relaxed) % self.0.layout.shards
+    }
+
+    /// Opens a session, which provides ordered calls, transactions and per-session levels.
+    pub fn session(&self) -> Session {
+        self.session_on(self.next_shard())
+    }
+
+    pub(super) fn session_per_shard(&self) -> impl Iterator<Item = Session> {
+        (0..self.0.layout.shards).map(|shard| self.session_on(shard))
+    }
+
+    fn session_on(&self, shard: usize) -> Session {
+        let core = self.0.layout.core_of(shard);
+        Session::new(self.clone(), self.0.queues[core].clone())
+    }
+
+    /// Opens a client connection over a socket pair, for commands with more than one reply (`SUBSCRIBE`, `MONITOR`). It
+    /// starts in RESP2, as the default user. `CLIENT LIST` shows `name` as its address. The node closes it on shutdown.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn connect(&self, name: &str) -> io::Result<UnixStream> {
+        let (client_end, server_end) = UnixStream::pair()?;
+        let core = self.0.layout.core_of(self.next_shard());
+        self.0.handoffs[core].push_unix(server_end.into(), name);
+        Ok(client_end)
+    }
+
+    /// Returns a recent snapshot of the ACL users and their rules.
+    pub fn users(&self) -> Arc<Users> {
+        self.0.node_state.users()
+    }
+
+    /// Waits, without a timeout, until this node can serve requests: it has its data, it is the leader or in contact
+    /// with one, a `linearizable` read succeeds, and its eventual databases are loaded.
+    pub fn ready(&self) -> Ready {
+        Ready::new(self.clone())
+    }
+
+    /// Whether some clients get `-LOADING` although the application's reads succeed. May be slightly stale.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.0.node_state.is_loading()
+    }
+
+    /// Why the node has failed, if it has.
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.0.lifecycle.ended().and_then(Result::err)
+    }
+
+    /// Whether this node is the leader and in contact with a quorum. The result may be slightly stale, so use a write
+    /// for decisions that must be made only once.
+    pub fn is_leader(&self) -> bool {
+        self.0.node_state.is_leader()
+    }
+
+    /// Whether this node's group has the first slots, or is the only one.
+    pub(super) fn is_in_first_group(&self) -> bool {
+        self.0.node_state.slots().start == 0
+    }
+
+    /// Returns this node's view of the cluster, at most about 100 ms old: its id and role, the leader, and the members
+    /// with their addresses. The role is `Down` once the node has stopped.
+    pub fn cluster(&self) -> ClusterView {
+        self.0.node_state.view()
+    }
+
+    /// Subscribes to cluster events. The first events describe the current state.
+    pub fn watch(&self) -> Watch {
+        Watch::new(self.clone())
+    }
+
+    /// Subscribes to client connect and disconnect events.
+    pub(super) fn watch_connections(&self) -> Arc<ConnectionEvents> {
+        self.0.node_state.connections.watch()
+    }
+
+    /// Reads the change feed from the log index `from`, or from now on if that is 0: see [`Changes`].
+    ///
+    /// # Errors
+    /// [`Error::Command`] if `change-feed-size` is 0, or `from` is in the feed of a group that has split off without
+    /// this node.
+    pub fn changes(&self, from: u64) -> Result<Changes, Error> {
+        let disabled = || {
+            let text = "ERR the change feed is disabled: set change-feed-size";
+            Error::Command(text.into())
+        };
+        let changes = self.0.changes.as_ref().ok_or_else(disabled)?;
+        let group = group_of(from);
+        if self.0.node_state.has_split_off(group) {
+            let text =
+                format!("ERR {from} is in the change feed of group {group}: ask one of its nodes");
+            return Err(Error::Command(text));
+        }
+        Ok(Changes::new(changes.consumer(from.checked_sub(1))))
+    }
+
+    pub(super) fn wake_at_next_view(&self, waker: &Waker) {
+        self.0.node_state.wake_at_next(waker);
+    }
+
+    /// Stops the node. Queued and new calls are rejected, and calls in flight get two seconds to finish. Every future
+    /// resolves. Acknowledged writes stay in the data directory, where a node can be started again once the [`Ending`]
+    /// has resolved.
+    pub fn stop(&self) -> Ending {
+        self.0.stop();
+        self.ended()
+    }
+
+    /// Whether the node has stopped or failed.
+    pub fn has_ended(&self) -> bool {
+        self.0.lifecycle.ended().is_some()
+    }
+
+    /// Resolves when the node exits for any reason. Use it to detect a failure.
+    pub fn ended(&self) -> Ending {
+        Ending::of(self.0.lifecycle.clone())
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("layout", &self.0.layout)
+            .finish_non_exhaustive()
+    }
+}

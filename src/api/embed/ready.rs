@@ -1,0 +1,115 @@
+//! Readiness: whether a node serves reads in all its databases.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use crate::base::config::Consistency;
+use crate::base::limits::DATABASES;
+use crate::base::sync::block_on;
+use crate::server::inprocess::{Error, Reply};
+
+use super::node::Node;
+use super::session::Session;
+
+/// Resolves when the node is ready ([`Node::ready`]). Await it on any executor, or block with [`wait`](Ready::wait).
+///
+/// # Errors
+/// [`Error::Stopped`] if the node has stopped or failed.
+///
+/// # Cancel safety
+/// Dropping the future does not affect the node.
+#[must_use = "nothing is waited for until it is awaited"]
+pub struct Ready(Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync>>);
+
+impl Ready {
+    pub(super) fn new(node: Node) -> Ready {
+        Ready(Box::pin(node.become_ready()))
+    }
+
+    /// Blocks until the node is ready.
+    ///
+    /// # Errors
+    /// See [`Ready`].
+    pub fn wait(self) -> Result<(), Error> {
+        block_on(self)
+    }
+}
+
+impl Future for Ready {
+    type Output = Result<(), Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl Node {
+    /// Reads in a replicated database at `level`, and in an eventual one if there is any.
+    ///
+    /// # Errors
+    /// Returns the first error of a read.
+    pub(crate) async fn probe(&self, level: Consistency) -> Result<(), Error> {
+        let mut eventual = self.eventual_databases().await?;
+        while let Some(db) = (0..DATABASES).find(|db| !eventual.contains(db)) {
+            read_in(&self.session().at(level), db).await?;
+            // A restarted node may have learned the setting only during that read.
+            eventual = self.eventual_databases().await?;
+            if !eventual.contains(&db) {
+                break;
+            }
+        }
+        if let Some(db) = eventual.first() {
+            // Each core is notified separately that the initial sync has ended.
+            for session in self.session_per_shard() {
+                read_in(&session, *db).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn eventual_databases(&self) -> Result<Vec<usize>, Error> {
+        let get = self.execute(["CONFIG", "GET", "eventual-databases"]);
+        let setting = get.ignoring_renames().await?;
+        let numbers = match &setting {
+            Reply::Map(pairs) => pairs.first().and_then(|(_, value)| value.as_str()),
+            _ => None,
+        };
+        let numbers = numbers.expect("the setting exists").split_whitespace();
+        Ok(numbers.map(|db| db.parse().expect("a number")).collect())
+    }
+
+    async fn become_ready(self) -> Result<(), Error> {
+        loop {
+            match self.probe(Consistency::Linearizable).await {
+                Ok(()) => return Ok(()),
+                // The engine timed out waiting for a leader. If the node has stopped meanwhile, the next probe reports
+                // it.
+                Err(Error::Uncertain(_)) => {}
+                Err(error) if error.text().starts_with("CLUSTERDOWN") => {}
+                Err(error) if error.text().starts_with("LOADING") => self.next_view().await,
+                Err(error) => return Err(self.failure().unwrap_or(error)),
+            }
+        }
+    }
+
+    /// Waits until the node next publishes its view of the cluster, or has ended.
+    async fn next_view(&self) {
+        let (mut ended, mut is_registered) = (self.ended(), false);
+        poll_fn(|context| {
+            if std::mem::replace(&mut is_registered, true) {
+                return Poll::Ready(());
+            }
+            self.wake_at_next_view(context.waker());
+            Pin::new(&mut ended).poll(context).map(drop)
+        })
+        .await;
+    }
+}
+
+async fn read_in(session: &Session, db: usize) -> Result<(), Error> {
+    let select = session.execute(["SELECT", &db.to_string()]);
+    select.ignoring_renames().await?;
+    session.execute(["DBSIZE"]).ignoring_renames().await?;
+    Ok(())
+}

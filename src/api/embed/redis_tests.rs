@@ -1,0 +1,177 @@
+//! Differential test: random pipelines and transactions get the same replies as from `redis-server`, on one shard and
+//! on several.
+
+use futures::future::join_all;
+
+use crate::base::config::Durability;
+use crate::base::sync::block_on;
+use crate::command::Rng;
+use crate::command::golden::differences::Differences;
+use crate::command::golden::fuzz::{agree_apart_from, rounds};
+use crate::command::golden::grammar::{COLLECTIONS, NAMES, STRINGS, generate, pick, with_args};
+use crate::command::golden::redis::{Connection, Redis};
+use crate::server::inprocess::parse;
+
+use super::{Error, Node, Reply, Session};
+
+type Words = Vec<String>;
+
+/// One logical client, connected to both the node and Redis.
+struct ClientPair {
+    session: Session,
+    connection: Connection,
+}
+
+impl ClientPair {
+    fn new(node: &Node, redis: &Redis) -> ClientPair {
+        let mut connection = redis.connect();
+        connection.run_line("HELLO 3");
+        ClientPair {
+            session: node.session().with(Durability::Low),
+            connection,
+        }
+    }
+
+    /// Pipelines the commands to both servers. Returns our reply and Redis' reply for each.
+    fn run(&mut self, commands: &[Words]) -> Vec<(Reply, Reply)> {
+        let calls = commands.iter().map(|words| self.session.execute(words));
+        let ours = block_on(join_all(calls))
+            .into_iter()
+            .map(|reply| match reply {
+                Ok(reply) => reply,
+                Err(Error::Command(text)) => Reply::Error(text),
+                Err(error) => panic!("{error}"),
+            });
+        let ours: Vec<Reply> = ours.collect();
+        for words in commands {
+            with_args(words, |args| self.connection.send(args));
+        }
+        let theirs = commands.iter().map(|_| {
+            let bytes = self.connection.reply();
+            parse(&bytes).expect("a reply")
+        });
+        ours.into_iter().zip(theirs).collect()
+    }
+}
+
+/// Formats a reply for the differential comparison.
+fn format_reply(reply: &Reply) -> String {
+    let all = |items: &mut dyn Iterator<Item = &Reply>| {
+        let items: Vec<String> = items.map(format_reply).collect();
+        format!("[{}]", items.join(", "))
+    };
+    match reply {
+        Reply::Nil => "nil".into(),
+        Reply::Status(text) => format!("+{text}"),
+        Reply::Bool(value) => format!(":{}", i64::from(*value)),
+        Reply::Int(value) => format!(":{value}"),
+        Reply::Double(value) => format!("\"{value}\""),
+        Reply::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        Reply::Array(items) | Reply::Set(items) => all(&mut items.iter()),
+        Reply::Map(pairs) => all(&mut pairs.iter().flat_map(|(key, value)| [key, value])),
+        Reply::Error(text) => format!("-{text}"),
+    }
+}
+
+/// Describes the first mismatch between our replies and Redis' replies.
+fn difference(
+    known: &Differences,
+    commands: &[Words],
+    replies: &[(Reply, Reply)],
+) -> Option<String> {
+    let mut queued: &[Words] = &[];
+    for (at, (words, (ours, theirs))) in commands.iter().zip(replies).enumerate() {
+        if words[0] == "MULTI" {
+            queued = &commands[at + 1..];
+        }
+        let is_same = match (&words[0][..], ours, theirs) {
+            ("EXEC", Reply::Array(ours), Reply::Array(theirs)) => {
+                let mut replies = queued.iter().zip(ours.iter().zip(theirs));
+                ours.len() == theirs.len()
+                    && replies.all(|(words, (a, b))| {
+                        agree_apart_from(known, words, &format_reply(a), &format_reply(b))
+                    })
+            }
+            (_, ours, theirs) => {
+                agree_apart_from(known, words, &format_reply(ours), &format_reply(theirs))
+            }
+        };
+        if !is_same {
+            let (ours, theirs) = (format_reply(ours), format_reply(theirs));
+            return Some(format!("{words:?}\n  ours   {ours}\n  redis  {theirs}"));
+        }
+    }
+    None
+}
+
+fn words(line: &str) -> Words {
+    line.split(' ').map(String::from).collect()
+}
+
+fn random_commands(rng: &mut Rng, vocabulary: &[&str], count: usize) -> Vec<Words> {
+    (0..count).map(|_| generate(rng, vocabulary)).collect()
+}
+
+/// Runs a random pipeline, or a transaction in which `other` may write between `WATCH` and `MULTI`.
+fn step(
+    known: &Differences,
+    rng: &mut Rng,
+    vocabulary: &[&str],
+    one: &mut ClientPair,
+    other: &mut ClientPair,
+) -> Option<String> {
+    let count = 1 + rng.below(12);
+    let commands = random_commands(rng, vocabulary, count);
+    if rng.below(2) == 0 {
+        let replies = one.run(&commands);
+        return difference(known, &commands, &replies);
+    }
+    let mut between = Vec::new();
+    if rng.below(3) > 0 {
+        let watch = format!("WATCH {} {}", pick(rng, NAMES), pick(rng, NAMES));
+        let watch = words(&watch);
+        one.run(std::slice::from_ref(&watch));
+        let count = 1 + rng.below(2);
+        between = random_commands(rng, vocabulary, count);
+        // Unlike in Redis, `SWAPDB` also invalidates watched keys that exist in neither database.
+        between.retain(|words| words[0] != "SWAPDB" && words[0] != "SELECT");
+        let replies = other.run(&between);
+        if let Some(text) = difference(known, &between, &replies) {
+            return Some(text);
+        }
+        between.insert(0, watch);
+    }
+    let transaction = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
+    let replies = one.run(&transaction);
+    difference(known, &transaction, &replies)
+        .map(|text| format!("after {between:?}, in {transaction:?}\n{text}"))
+}
+
+#[test]
+#[ignore = "starts a redis-server"]
+fn redis_replies_match_for_pipelines_and_transactions() {
+    let mut redis = Redis::start();
+    let known = redis.differences();
+    // A single core, then four shards with a dedicated Raft core.
+    for cores in [1, 5] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = Node::builder().dir(folder.path()).cores(cores).start();
+        let node = node.unwrap();
+        node.ready().wait().unwrap();
+        let mut differing = Vec::new();
+        for seed in 0..rounds() {
+            let mut rng = Rng::new(seed);
+            let vocabulary = [STRINGS, COLLECTIONS][(seed % 2) as usize];
+            let (mut one, mut other) = (
+                ClientPair::new(&node, &redis),
+                ClientPair::new(&node, &redis),
+            );
+            one.run(&[words("FLUSHALL")]);
+            let found =
+                (0..10).find_map(|_| step(&known, &mut rng, vocabulary, &mut one, &mut other));
+            differing.extend(found.map(|text| format!("{cores} cores, seed {seed}: {text}")));
+        }
+        node.stop().wait().unwrap();
+        assert!(differing.is_empty(), "{}", differing.join("\n"));
+    }
+}

@@ -1,0 +1,135 @@
+//! Sessions: ordered calls with connection state.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::base::config::{Consistency, Durability};
+use crate::server::inprocess::{Call, CallQueue, Calls, Origin, Request, SessionKey};
+
+use super::node::Node;
+
+/// A sequence of calls with the state of a client connection: transactions (`MULTI`, `WATCH`, `EXEC`), the selected
+/// database, consistency and durability levels, and a name.
+///
+/// Calls execute and complete in the order in which they were first polled, and several may be in flight. A session is
+/// bound to one core, and keeps the node running.
+///
+/// ```no_run
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = quorate::Node::builder().start()?;
+/// let session = node.session().at(quorate::Consistency::Leader);
+/// session.execute(["MULTI"]).wait()?;
+/// session.execute(["INCR", "visits"]).wait()?;
+/// session.execute(["LPUSH", "visitors", "ada"]).wait()?;
+/// let replies = session.execute(["EXEC"]).wait()?;
+/// assert_eq!(replies.items().len(), 2);
+/// # Ok(())
+/// # }
+/// ```
+pub struct Session {
+    key: Arc<SessionKey>,
+    consistency: Option<Consistency>,
+    durability: Option<Durability>,
+    proxied: Option<Arc<str>>,
+    /// The database selected through the `redis` crate's traits.
+    #[cfg(feature = "redis")]
+    pub(super) database: i64,
+    node: Node,
+}
+
+impl Session {
+    pub(super) fn new(node: Node, queue: Arc<CallQueue>) -> Session {
+        let number = queue.open_session();
+        Session {
+            key: Arc::new(SessionKey { queue, number }),
+            consistency: None,
+            durability: None,
+            proxied: None,
+            #[cfg(feature = "redis")]
+            database: 0,
+            node,
+        }
+    }
+
+    /// Sets the consistency level of the session's reads, which a call can override. The default is the node's
+    /// `consistency`.
+    pub fn at(mut self, consistency: Consistency) -> Session {
+        self.consistency = Some(consistency);
+        self
+    }
+
+    /// Sets the durability level of the session's writes, which a call can override. The default is the node's
+    /// `durability`.
+    pub fn with(mut self, durability: Durability) -> Session {
+        self.durability = Some(durability);
+        self
+    }
+
+    /// Makes the session act for a remote client at `address` (`ip:port`). ACL rules then apply as on a client
+    /// connection: the session starts as the default user, and `AUTH` switches users.
+    pub fn of_guest(mut self, address: &str) -> Session {
+        self.proxied = Some(address.into());
+        self
+    }
+
+    /// Like [`Session::execute`], but bypasses ACL checks. Use it for commands that the application adds to a remote
+    /// client's command, such as the `MULTI` and `EXEC` around it.
+    pub fn execute_freely<I>(&self, args: I) -> Call
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        self.call(args, true)
+    }
+
+    /// Whether its node has stopped or failed.
+    pub fn has_ended(&self) -> bool {
+        self.node.has_ended()
+    }
+
+    /// Executes a command, given as its name and arguments. All server commands are allowed, except those that act on a
+    /// connection (`QUIT`, `CLIENT REPLY`) or the process (`SHUTDOWN`).
+    pub fn execute<I>(&self, args: I) -> Call
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        self.call(args, false)
+    }
+
+    /// Sends several commands together, to be executed in order: see [`Calls`].
+    pub fn execute_all<I>(&self, commands: I) -> Calls
+    where
+        I: IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
+    {
+        let calls = commands.into_iter().map(|args| self.execute(args));
+        Calls::new(calls.collect())
+    }
+
+    fn call<I>(&self, args: I, bypasses_acl: bool) -> Call
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        let checked = Request::new(args).and_then(|request| {
+            request.check(true)?;
+            Ok(request)
+        });
+        match checked {
+            Err(error) => Call::refused(error),
+            Ok(mut request) => {
+                request.consistency = self.consistency;
+                request.durability = self.durability;
+                request.proxied = self.proxied.clone();
+                request.bypasses_acl = bypasses_acl;
+                Call::new(Origin::Session(self.key.clone()), request)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("consistency", &self.consistency)
+            .field("durability", &self.durability)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,229 @@
+//! Custom value types defined by the application.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::data::value::custom::CustomData;
+use crate::data::value::{Custom, CustomType};
+use crate::net::resp;
+use crate::server::inprocess::Error;
+
+use super::command::Replica;
+use super::map::{Codec, CodecError, MessagePack};
+
+/// A custom value type, for [`Command`](super::Command)s whose data does not fit Redis' types. Each instance is stored
+/// under a key. A command reads it with [`Replica::look`] and modifies it with [`Replica::change`].
+///
+/// ```
+/// use std::collections::{BTreeMap, VecDeque};
+/// use quorate::{Command, Node, Reply, State};
+/// use serde::{Deserialize, Serialize};
+///
+/// /// Who waits for which room.
+/// #[derive(Default, Clone, Serialize, Deserialize)]
+/// struct Hotel {
+///     waiting: BTreeMap<u32, VecDeque<String>>,
+/// }
+///
+/// impl State for Hotel {
+///     const NAME: &'static str = "hotel";
+/// }
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// // Before the first node of the process starts.
+/// Hotel::register()?;
+/// Command::write("queue", |replica, args| {
+///     let [_, hotel, room, guest] = args else { unreachable!("it has three arguments") };
+///     let guest = String::from_utf8_lossy(guest).into_owned();
+///     let room = String::from_utf8_lossy(room).parse().unwrap_or(0);
+///     replica.change(hotel, |hotel: &mut Hotel| {
+///         let line = hotel.waiting.entry(room).or_default();
+///         line.push_back(guest);
+///         Reply::Int(line.len() as i64)
+///     })
+/// })
+/// .args(3)
+/// .keys(1, 1)
+/// .register()?;
+///
+/// # let folder = tempfile::tempdir()?;
+/// let node = Node::builder().dir(folder.path()).start()?;
+/// assert_eq!(node.execute(["QUEUE", "ritz", "7", "ada"]).wait()?, Reply::Int(1));
+/// assert_eq!(node.execute(["QUEUE", "ritz", "7", "bob"]).wait()?, Reply::Int(2));
+/// assert_eq!(node.execute(["TYPE", "ritz"]).wait()?.as_str(), Some("hotel"));
+/// # node.stop().wait()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Every node holds the value in memory as a Rust value, and serializes it when a checkpoint or another node needs it.
+/// Generic commands treat it like any other value: `EXPIRE`, `DEL`, `RENAME`, `COPY`, `WATCH`, `DUMP` and `SCAN ..
+/// TYPE` work, and the `maxmemory` policy may evict it. Typed commands such as `GET` reply `WRONGTYPE`.
+///
+/// Equal states must serialize to equal bytes: a `BTreeMap` does, but a `HashMap` does not. Serializing a value blocks
+/// its core, so keep values under about 10 MB and spread larger data over several keys.
+///
+/// Register a type on all nodes before using it. A node stops with an error if a checkpoint holds an unknown type or a
+/// newer version. `RESTORE` of such a value fails only on the nodes that lack the type, so do not restore dumps while
+/// nodes have different types: they would diverge and raise `raft_digest_alarm`.
+pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static {
+    /// The name that `TYPE` returns. It may contain letters, digits and `._-:`.
+    const NAME: &'static str;
+
+    /// The format version. Increase it when the output of [`State::encode`] changes. [`State::decode`] must still read
+    /// older versions.
+    const VERSION: u32 = 1;
+
+    /// Serializes the state. The default is MessagePack with field names.
+    ///
+    /// # Errors
+    /// The state cannot be serialized. This must not happen: the node stops.
+    fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        MessagePack::encode(self)
+    }
+
+    /// Deserializes bytes written by `version`, which is [`State::VERSION`] or older.
+    ///
+    /// # Errors
+    /// The bytes are not a valid state.
+    fn decode(version: u32, bytes: &[u8]) -> Result<Self, CodecError> {
+        let _ = version;
+        MessagePack::decode(bytes)
+    }
+
+    /// The bytes that nodes continuously compare to detect divergence. The default is the full encoding. The result
+    /// must be the same in all versions of the type.
+    ///
+    /// # Errors
+    /// As [`State::encode`].
+    fn digest(&self) -> Result<Vec<u8>, CodecError> {
+        self.encode()
+    }
+
+    /// The approximate size in bytes, for `MEMORY USAGE` and `maxmemory`. Called after each change.
+    fn memory(&self) -> usize {
+        size_of::<Self>()
+    }
+
+    /// Registers the type for all nodes that this process starts from now on.
+    ///
+    /// # Errors
+    /// [`Error::Command`] if the name is taken or invalid.
+    fn register() -> Result<(), Error> {
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:".contains(&byte);
+        let is_name = !Self::NAME.is_empty() && Self::NAME.bytes().all(is_name_byte);
+        let is_taken = BUILTIN_TYPES.contains(&Self::NAME.to_lowercase().as_str());
+        let refuse = |reason: &str| {
+            let text = format!("ERR the type '{}' {reason}", Self::NAME);
+            Err(Error::Command(text))
+        };
+        match () {
+            () if !is_name => refuse("has a name that cannot be one"),
+            () if is_taken || !type_of::<Self>().register() => refuse("is there already"),
+            () => Ok(()),
+        }
+    }
+}
+
+const BUILTIN_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
+
+/// The engine's descriptor of the type.
+fn type_of<T: State>() -> &'static CustomType {
+    const {
+        &CustomType {
+            name: T::NAME,
+            version: T::VERSION,
+            read: |version, bytes| match T::decode(version, bytes) {
+                Ok(state) => Ok(Box::new(StoredState(state))),
+                Err(reason) => Err(reason.to_string()),
+            },
+        }
+    }
+}
+
+/// Adapts a [`State`] to the engine's interface for custom values.
+struct StoredState<T>(T);
+
+fn append_or_panic(bytes: Result<Vec<u8>, CodecError>, out: &mut Vec<u8>) {
+    match bytes {
+        Ok(bytes) => out.extend_from_slice(&bytes),
+        // Continuing would lose the state.
+        Err(reason) => unreachable!("cannot serialize a custom state: {reason}"),
+    }
+}
+
+impl<T: State> CustomData for StoredState<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        append_or_panic(self.0.encode(), out);
+    }
+
+    fn write_digest(&self, out: &mut Vec<u8>) {
+        append_or_panic(self.0.digest(), out);
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.memory()
+    }
+
+    fn copy(&self) -> Box<dyn CustomData> {
+        Box::new(StoredState(self.0.clone()))
+    }
+}
+
+fn error_of(error: resp::Error) -> Error {
+    Error::Command(error.0.into_owned())
+}
+
+impl Replica<'_> {
+    /// Calls `look` with the state under `key`, or with `None` if the key is absent. If the command declares keys,
+    /// `key` must be one of them.
+    ///
+    /// # Errors
+    /// [`Error::Command`] if the key holds another type or may not be read.
+    pub fn look<T: State, R>(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        look: impl FnOnce(Option<&T>) -> R,
+    ) -> Result<R, Error> {
+        let (mut look, mut output) = (Some(look), None);
+        let result = self.0.look(key.as_ref(), &mut |custom| {
+            let state = custom.map(Custom::get::<StoredState<T>>);
+            // `Some(None)` means that the key holds another type.
+            if state.is_none_or(|state| state.is_some())
+                && let Some(look) = look.take()
+            {
+                output = Some(look(state.flatten().map(|stored| &stored.0)));
+            }
+        });
+        result.map_err(error_of)?;
+        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+    }
+
+    /// Calls `change` with the state under `key`, creating the default state if the key is absent. The key is
+    /// restricted as for [`Replica::look`]. Changes are not rolled back if the command fails later.
+    ///
+    /// # Errors
+    /// [`Error::Command`] if the key holds another type or may not be written, memory is full, the command is
+    /// read-only, or the type is not registered.
+    pub fn change<T: State, R>(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Result<R, Error> {
+        if CustomType::find(T::NAME.as_bytes()).is_none() {
+            let text = format!("ERR the type '{}' is not registered", T::NAME);
+            return Err(Error::Command(text));
+        }
+        let (mut change, mut output) = (Some(change), None);
+        let create = || Custom::new(type_of::<T>(), Box::new(StoredState(T::default())));
+        let changed = self
+            .0
+            .change(key.as_ref(), type_of::<T>(), &create, &mut |custom| {
+                if let Some(change) = change.take() {
+                    output = custom.change(|stored: &mut StoredState<T>| change(&mut stored.0));
+                }
+            });
+        changed.map_err(error_of)?;
+        output.ok_or_else(|| error_of(resp::Error::WRONG_TYPE))
+    }
+}

@@ -1,0 +1,146 @@
+//! `GET /v1/changes`: the change feed as server-sent events.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::HeaderName;
+use serde_json::{Value, json};
+use tokio::time::{Interval, interval};
+
+use crate::api::embed::Changes;
+use crate::api::http::body::ChunkSource;
+use crate::api::http::json;
+use crate::api::http::limits::HTTP_KEEPALIVE_S;
+use crate::api::http::query::RequestOptions;
+use crate::api::http::response::{HttpError, HttpResult, with_type};
+use crate::api::http::session::{HttpSession, may_access};
+use crate::command::by_name;
+use crate::data::acl::User;
+use crate::features::changes::{Change, ChangeSet, Gone, group_of};
+
+use super::ApiRequest;
+
+/// A reconnecting browser sends the last `id` that it received in this header.
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// The header with the first retained log index, sent with status 410.
+const FIRST: HeaderName = HeaderName::from_static("quorate-first");
+
+/// Streams changes from the log index `from`, or from now on. Requires permission for `SCAN`. Keys are filtered by the
+/// user's permissions at the time of sending.
+pub async fn changes(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let from = query.read_one("from", "a log index", |text| text.parse::<u64>().ok())?;
+    query.finish()?;
+    let last_id = request.parts.headers.get(LAST_EVENT_ID);
+    let last_id = last_id.filter(|id| !id.is_empty()).map(|id| {
+        let index = id.to_str().ok().and_then(|id| id.parse::<u64>().ok());
+        index.ok_or_else(|| HttpError::bad_request("Last-Event-ID should be a log index"))
+    });
+    let last_id = last_id.transpose()?;
+    let from = last_id.map(|index| index.saturating_add(1)).or(from);
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    // This `SCAN` only checks the permission.
+    session.name_as_tool().await;
+    session.call(&["SCAN", "0", "COUNT", "1"]).await?;
+    let mut changes = request.state.node.changes(from.unwrap_or(0))?;
+    // The first batch arrives at once, so an expired position can be reported with status 410.
+    let first = match poll_fn(|context| changes.poll_batch(context)).await {
+        Some(Ok(sets)) => sets,
+        Some(Err(gap)) => {
+            let error = HttpError::new(StatusCode::GONE, gap.to_string());
+            return Err(error.with_header(FIRST, &gap.first.to_string()));
+        }
+        None => {
+            return Err(HttpError::from_message(
+                "SHUTDOWN the node is shutting down".into(),
+            ));
+        }
+    };
+    let current_user = session.user_lookup();
+    let mut stream = Stream {
+        changes,
+        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
+    };
+    let mut first = Some(first).filter(|sets| !sets.is_empty());
+    let chunks: ChunkSource = Box::new(move |context| {
+        let batch = match first.take() {
+            Some(sets) => Some(Ok(sets)),
+            None => ready!(stream.poll(context)),
+        };
+        // End the stream once the user is deleted or disabled, or loses permission for `SCAN`.
+        let shown = batch
+            .zip(current_user().filter(may_list))
+            .map(|(batch, user)| format_events(batch, &user));
+        Poll::Ready(shown.map(Bytes::from))
+    });
+    Ok(with_type("text/event-stream", chunks))
+}
+
+/// Whether the user may run `SCAN`.
+fn may_list(user: &Arc<User>) -> bool {
+    let scan = by_name(b"scan").map_or(0, |spec| spec.id);
+    let mut selectors = user.selectors().iter();
+    selectors.any(|one| one.may_run(scan, None))
+}
+
+struct Stream {
+    changes: Changes,
+    keepalive: Interval,
+}
+
+impl Stream {
+    /// Returns the next batch, or an empty one as a keepalive, so that both sides detect a dead connection.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<ChangeSet>, Gone>>> {
+        if let Poll::Ready(batch) = self.changes.poll_batch(context) {
+            return Poll::Ready(batch);
+        }
+        ready!(self.keepalive.poll_tick(context));
+        Poll::Ready(Some(Ok(Vec::new())))
+    }
+}
+
+/// Outside the first group a position is a string: JavaScript would round the number.
+fn position(position: u64) -> Value {
+    match group_of(position) {
+        0 => position.into(),
+        _ => position.to_string().into(),
+    }
+}
+
+/// Formats the changes that `user` may see as server-sent events.
+fn format_events(batch: Result<Vec<ChangeSet>, Gone>, user: &User) -> String {
+    let sets = match batch {
+        Ok(sets) => sets,
+        Err(gap) => {
+            let data = json!({ "first": position(gap.first) });
+            let id = gap.first - 1;
+            return format!("id: {id}\nevent: gone\ndata: {data}\n\n");
+        }
+    };
+    let mut text = String::new();
+    for ChangeSet { index, changes } in sets {
+        let is_visible = |one: &Change| one.key.as_deref().is_none_or(|key| may_access(user, key));
+        let changes = changes.into_iter().filter(is_visible).map(|one| {
+            let key = one.key.map_or(Value::Null, json::text);
+            json!({ "db": one.database, "key": key, "event": one.event })
+        });
+        let changes: Vec<Value> = changes.collect();
+        text.push_str(&format!("id: {index}\n"));
+        // An `id` without data fires no event, but still advances the client's resume position.
+        if !changes.is_empty() {
+            let data = json!({ "index": position(index), "changes": changes });
+            text.push_str(&format!("event: changes\ndata: {data}\n"));
+        }
+        text.push('\n');
+    }
+    match text.is_empty() {
+        true => ":\n\n".into(),
+        false => text,
+    }
+}

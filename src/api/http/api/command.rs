@@ -1,0 +1,236 @@
+//! `POST /v1/command`: any command, or several.
+
+use hyper::StatusCode;
+use hyper::header::{self, HeaderMap};
+use serde_json::{Value, json};
+
+use crate::api::embed::{Error, Reply};
+use crate::api::http::body::{Payload, receive};
+use crate::api::http::json;
+use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_FRAME_BYTES, HTTP_PIPELINE_MAX};
+use crate::api::http::query::RequestOptions;
+use crate::api::http::response::{HttpError, HttpResult, with_type};
+use crate::api::http::session::{HttpSession, Step};
+use crate::command::{Flags, by_name};
+
+use super::ApiRequest;
+
+/// A command and its arguments.
+type Command = Vec<Vec<u8>>;
+
+/// The parsed request body.
+enum Commands {
+    One(Command),
+    /// A pipeline or transaction, with one reply per command.
+    Several(Vec<Command>),
+}
+
+impl Commands {
+    /// Whether any of the commands may block indefinitely.
+    fn may_block(&self) -> bool {
+        let commands = match self {
+            Commands::One(command) => std::slice::from_ref(command),
+            Commands::Several(commands) => commands,
+        };
+        commands.iter().any(|command| {
+            by_name(&command[0]).is_some_and(|spec| {
+                spec.flags.has(Flags::BLOCKING) || ["wait", "waitaof", "with"].contains(&spec.name)
+            })
+        })
+    }
+}
+
+/// The size of a pipeline's first batch, and the factor by which batches grow.
+const BATCH_LEN: usize = 8;
+
+/// Commands that this endpoint rejects, each with an alternative.
+const UNSUPPORTED: &[(&str, &str)] = &[
+    ("subscribe", "use GET /v1/subscribe?channel="),
+    ("psubscribe", "use GET /v1/subscribe?pattern="),
+    (
+        "ssubscribe",
+        "use GET /v1/subscribe, which takes channels and patterns",
+    ),
+    ("shutdown", "stop the process, or use RESP"),
+    ("monitor", "use RESP"),
+];
+
+/// A JSON array is a command, an array of arrays a pipeline, or with `?atomic=true` a transaction.
+pub async fn command(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let options = RequestOptions::take(&mut query)?;
+    let is_atomic = query.flag("atomic")?;
+    query.finish()?;
+    check_type(&request.parts.headers)?;
+    let session = HttpSession::open(request.state, request.identity, options).await?;
+    let body = receive(request.body, &request.state.budget).await?;
+    let commands = parse_body(&body)?;
+    drop(body);
+    // Reply sizes are unknown in advance, so limit concurrency to bound memory. Blocking commands are exempt, because
+    // they could hold a permit forever.
+    let _permit = match commands.may_block() {
+        true => None,
+        false => request.state.permits.acquire().await.ok(),
+    };
+    let text = match commands {
+        Commands::One(command) => {
+            let reply = session.call(&command).await?;
+            json!({ "result": json::from_reply(reply) }).to_string()
+        }
+        Commands::Several(commands) if is_atomic => {
+            let steps = commands.iter().map(|command| {
+                let args = command.iter().map(|arg| &arg[..]);
+                Step::User(args.collect())
+            });
+            let replies = session.transaction(&steps.collect::<Vec<_>>()).await?;
+            let replies = replies.into_iter().map(|reply| result_json(Ok(reply)));
+            replies.collect::<Value>().to_string()
+        }
+        Commands::Several(commands) => run_pipeline(&session, &commands).await,
+    };
+    let reservation = request.state.budget.reserve(text.len()).ok_or_else(|| {
+        let text = "UNCERTAIN the command ran, but its reply exceeds the free HTTP buffer memory";
+        HttpError::from_message(text.into())
+    })?;
+    let text = Payload::with_reservation(text.into_bytes(), reservation)?;
+    Ok(with_type("application/json", text))
+}
+
+/// Executes commands in order, until their replies reach the body size limit.
+async fn run_pipeline(session: &HttpSession<'_>, commands: &[Command]) -> String {
+    let (mut text, mut batch_len) = (String::new(), BATCH_LEN);
+    let mut remaining = commands;
+    while !remaining.is_empty() && text.len() < HTTP_BODY_BYTES_MAX {
+        let (batch, rest) = remaining.split_at(batch_len.min(remaining.len()));
+        let before = text.len();
+        for reply in session.call_all(batch).await {
+            text += &format!(",{}", result_json(reply));
+        }
+        // Grow the batch while replies are small.
+        batch_len = match text.len() - before < HTTP_FRAME_BYTES {
+            true => batch_len * BATCH_LEN,
+            false => 1,
+        };
+        remaining = rest;
+    }
+    let skipped = "ERR not executed: the replies to the preceding commands are too large";
+    for _ in remaining {
+        text += &format!(",{}", HttpError::from_message(skipped.into()).json());
+    }
+    format!("[{}]", &text[1..])
+}
+
+/// Converts one reply of a pipeline or transaction.
+fn result_json(reply: Result<Reply, Error>) -> Value {
+    match reply {
+        Ok(Reply::Error(text)) => HttpError::from_message(text).json(),
+        Ok(reply) => json!({ "result": json::from_reply(reply) }),
+        Err(error) => HttpError::from(error).json(),
+    }
+}
+
+/// # Errors
+/// The content type is not JSON, so a form on any web page could have sent the request.
+fn check_type(headers: &HeaderMap) -> Result<(), HttpError> {
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok());
+    let kind = kind
+        .and_then(|kind| kind.split(';').next())
+        .unwrap_or_default();
+    if kind.trim().eq_ignore_ascii_case("application/json") {
+        return Ok(());
+    }
+    let text = "the header 'Content-Type: application/json' is needed";
+    Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))
+}
+
+fn parse_body(body: &[u8]) -> Result<Commands, HttpError> {
+    let invalid = |error: serde_json::Error| {
+        HttpError::bad_request(format!("invalid JSON in the body: {error}"))
+    };
+    let value: Value = serde_json::from_slice(body).map_err(invalid)?;
+    let items = value.as_array().filter(|items| !items.is_empty());
+    let expected = "the body should be an array of a command and its arguments, or of such arrays";
+    let items = items.ok_or_else(|| HttpError::bad_request(expected))?;
+    let mut numbers = json::Numbers(body);
+    if !items[0].is_array() {
+        return command_of(items, 1, &mut numbers).map(Commands::One);
+    }
+    if items.len() > HTTP_PIPELINE_MAX {
+        return Err(HttpError::bad_request(format!(
+            "at most {HTTP_PIPELINE_MAX} commands at a time"
+        )));
+    }
+    let commands = items.iter().enumerate().map(|(at, item)| {
+        let args = item.as_array().filter(|args| !args.is_empty());
+        let args = args.ok_or_else(|| {
+            HttpError::bad_request(format!(
+                "command {} is not an array that begins with a name",
+                at + 1
+            ))
+        })?;
+        command_of(args, at + 1, &mut numbers)
+    });
+    commands.collect::<Result<_, _>>().map(Commands::Several)
+}
+
+fn command_of(
+    args: &[Value],
+    number: usize,
+    numbers: &mut json::Numbers<'_>,
+) -> Result<Command, HttpError> {
+    let args = args.iter().enumerate().map(|(at, arg)| {
+        let invalid =
+            |reason| HttpError::bad_request(format!("argument {at} of command {number} {reason}"));
+        json::argument(arg, numbers).map_err(invalid)
+    });
+    let command: Command = args.collect::<Result<_, _>>()?;
+    let name = String::from_utf8_lossy(&command[0]).to_lowercase();
+    match UNSUPPORTED.iter().find(|(other, _)| *other == name) {
+        Some((_, instead)) => Err(HttpError::bad_request(format!(
+            "{name} is not supported over HTTP: {instead}"
+        ))),
+        None => Ok(command),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies_parse_into_commands_or_descriptive_errors() {
+        let command = |words: &[&str]| {
+            words
+                .iter()
+                .map(|word| word.as_bytes().to_vec())
+                .collect::<Command>()
+        };
+        let Ok(Commands::One(one)) = parse_body(br#"["SET","a",1]"#) else {
+            panic!("no command")
+        };
+        assert_eq!(one, command(&["SET", "a", "1"]));
+        let Ok(Commands::Several(several)) = parse_body(br#"[["GET","a"],["PING"]]"#) else {
+            panic!("no commands")
+        };
+        assert_eq!(several, [command(&["GET", "a"]), command(&["PING"])]);
+        for (body, part) in [
+            ("", "invalid JSON"),
+            ("{}", "should be an array"),
+            ("[]", "should be an array"),
+            ("[[]]", "command 1 is not an array"),
+            ("[[\"PING\"],1]", "command 2 is not an array"),
+            ("[\"GET\",[\"a\"]]", "argument 1 of command 1"),
+            ("[[\"GET\",null]]", "argument 1 of command 1"),
+            ("[\"Subscribe\",\"a\"]", "/v1/subscribe"),
+        ] {
+            let error = parse_body(body.as_bytes())
+                .err()
+                .unwrap()
+                .json()
+                .to_string();
+            assert!(error.contains(part), "{body}: {error}");
+        }
+    }
+}

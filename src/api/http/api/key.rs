@@ -1,0 +1,211 @@
+//! `/v1/keys/{key}`: reads and writes a string value as raw bytes.
+
+use futures::future::join;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use hyper::{Method, Response, StatusCode};
+
+use crate::api::embed::Reply;
+use crate::api::http::body::{Payload, receive, reserve};
+use crate::api::http::query::{Query, RequestOptions, decode};
+use crate::api::http::response::{HttpError, HttpResponse, HttpResult};
+use crate::api::http::session::{HttpSession, Step};
+use crate::api::http::state::{BodyBudget, BodyReservation};
+use crate::base::config::Consistency;
+
+use super::ApiRequest;
+use super::versions::{Conditions, precondition_failed, tag};
+
+/// The path prefix before the key. The key may contain slashes.
+pub const KEY_PATH: &str = "/v1/keys/";
+
+/// The header with the key's remaining TTL in seconds.
+const TTL: HeaderName = HeaderName::from_static("quorate-ttl");
+
+/// The default content type of a value.
+const BYTES: &str = "application/octet-stream";
+
+/// The maximum TTL: a billion seconds.
+const TTL_MS_MAX: f64 = 1e12;
+
+/// `GET`, `HEAD`, `PUT`, `DELETE`
+pub async fn key(request: ApiRequest<'_>) -> HttpResult {
+    let ApiRequest {
+        state,
+        identity,
+        mut query,
+        parts,
+        body,
+    } = request;
+    let key = decode(parts.uri.path().strip_prefix(KEY_PATH).unwrap_or_default())?;
+    let options = RequestOptions::take(&mut query)?;
+    let conditions = Conditions::read(&parts.headers)?;
+    let expiry = match parts.method {
+        Method::PUT => expiry(&mut query)?,
+        _ => None,
+    };
+    query.finish()?;
+    let session = HttpSession::open(state, identity, options).await?;
+    match parts.method {
+        Method::PUT => {
+            let value = receive(body, &state.budget).await?;
+            let mut set = vec![&b"SET"[..], &key, &value];
+            set.extend(expiry.iter().flatten().map(String::as_bytes));
+            write(&session, &key, set, conditions).await
+        }
+        Method::DELETE => write(&session, &key, vec![b"DEL", &key], conditions).await,
+        _ => {
+            let (value, reservation) = read(&session, &key, &conditions, &state.budget).await?;
+            let headers = value.headers(&parts.headers);
+            if conditions.fails_if_none_match(Some(value.version)) {
+                return Ok(status(StatusCode::NOT_MODIFIED, headers));
+            }
+            let mut response = Response::new(Payload::with_reservation(value.bytes, reservation)?);
+            response.headers_mut().extend(headers);
+            Ok(response)
+        }
+    }
+}
+
+/// Converts `?ttl=` to arguments of `SET`.
+fn expiry(query: &mut Query) -> Result<Option<Vec<String>>, HttpError> {
+    let expected = "seconds above 0, or 'keep' for the time that is left";
+    query.read_one("ttl", expected, |text| match text {
+        "keep" => Some(vec!["KEEPTTL".to_string()]),
+        _ => {
+            let seconds: f64 = text.parse().ok()?;
+            // Round up, but ignore floating-point error: 2.007 * 1000 is above 2007.
+            let nearest = (seconds * 1000.0).round();
+            let ms = nearest + f64::from(nearest / 1000.0 < seconds);
+            let is_possible = (1.0..=TTL_MS_MAX).contains(&ms);
+            is_possible.then(|| vec!["PX".to_string(), format!("{ms:.0}")])
+        }
+    })
+}
+
+fn status(status: StatusCode, headers: HeaderMap) -> HttpResponse {
+    let mut response = Response::new(Payload::from(""));
+    *response.status_mut() = status;
+    response.headers_mut().extend(headers);
+    response
+}
+
+/// A string value with its key's version and TTL.
+struct Value {
+    bytes: Vec<u8>,
+    version: i64,
+    ttl_ms: Option<i64>,
+}
+
+impl Value {
+    fn headers(&self, request: &HeaderMap) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, content_type(request));
+        if let Ok(tag) = tag(self.version).parse() {
+            headers.insert(header::ETAG, tag);
+        }
+        if let Some(ttl) = self.ttl_ms
+            && let Ok(ttl) = format!("{}.{:03}", ttl / 1000, ttl % 1000).parse()
+        {
+            headers.insert(TTL, ttl);
+        }
+        headers
+    }
+}
+
+/// The type in `Accept` if it names exactly one, or else the default.
+fn content_type(request: &HeaderMap) -> HeaderValue {
+    let accepted = request.get(header::ACCEPT).filter(|value| {
+        let text = value.to_str().unwrap_or_default();
+        let is_type_char = |c: char| c.is_ascii_alphanumeric() || "/+-.".contains(c);
+        text.split('/').count() == 2 && text.chars().all(is_type_char)
+    });
+    accepted.cloned().unwrap_or(HeaderValue::from_static(BYTES))
+}
+
+/// Reserves buffer memory for a value, then reads it.
+async fn read(
+    session: &HttpSession<'_>,
+    key: &[u8],
+    conditions: &Conditions,
+    budget: &BodyBudget,
+) -> Result<(Value, BodyReservation), HttpError> {
+    // The length is only an estimate, so a stale read is enough.
+    let length = session
+        .call_without_acl(&[&b"STRLEN"[..], key])
+        .at(Consistency::Stale);
+    let steps = [
+        Step::User(vec![b"GET", key]),
+        Step::Internal(vec![b"OBJECT", b"VERSION", key]),
+        Step::Internal(vec![b"PTTL", key]),
+    ];
+    // Report a permission error before anything that depends on the length.
+    let (length, queued) = join(length, session.queue(&steps)).await;
+    queued?;
+    let length = length.ok().and_then(|length| length.as_int());
+    let reservation = reserve(budget, length.unwrap_or(0) as usize)?;
+    let replies = session.exec().await?.unwrap_or_default();
+    let [value, version, ttl] =
+        <[Reply; 3]>::try_from(replies).unwrap_or([Reply::Nil, Reply::Nil, Reply::Nil]);
+    if let Reply::Error(text) = value {
+        return Err(HttpError::from_message(text));
+    }
+    conditions.check_if_match(version.as_int())?;
+    let (Reply::Bytes(bytes), Some(version)) = (value, version.as_int()) else {
+        return Err(not_found());
+    };
+    let value = Value {
+        bytes,
+        version,
+        ttl_ms: ttl.as_int().filter(|ms| *ms >= 0),
+    };
+    Ok((value, reservation))
+}
+
+fn not_found() -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, "no such key")
+}
+
+/// Executes a `SET` or `DEL` if the preconditions hold.
+async fn write(
+    session: &HttpSession<'_>,
+    key: &[u8],
+    command: Vec<&[u8]>,
+    conditions: Conditions,
+) -> HttpResult {
+    let is_delete = command.len() == 2;
+    let version = match conditions.is_conditional() {
+        true => {
+            session.call_without_acl(&[b"WATCH", key]).await?;
+            let version = session.call_without_acl(&[&b"OBJECT"[..], b"VERSION", key]);
+            version.await?.as_int()
+        }
+        false => None,
+    };
+    // Report a permission error before a failed precondition.
+    session
+        .queue(&[
+            Step::Internal(vec![b"EXISTS", key]),
+            Step::User(command),
+            Step::Internal(vec![b"OBJECT", b"VERSION", key]),
+        ])
+        .await?;
+    if conditions.is_conditional() {
+        conditions.check(version)?;
+    }
+    let replies = session.exec().await?.ok_or_else(precondition_failed)?;
+    if let Some(Reply::Error(text)) = replies.get(1) {
+        return Err(HttpError::from_message(text.clone()));
+    }
+    let existed = replies.first().and_then(Reply::as_int) == Some(1);
+    let mut headers = HeaderMap::new();
+    if let Some(version) = replies.get(2).and_then(Reply::as_int)
+        && let Ok(tag) = tag(version).parse()
+    {
+        headers.insert(header::ETAG, tag);
+    }
+    match (is_delete, existed) {
+        (true, false) => Err(not_found()),
+        (false, false) => Ok(status(StatusCode::CREATED, headers)),
+        _ => Ok(status(StatusCode::NO_CONTENT, headers)),
+    }
+}

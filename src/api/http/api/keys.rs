@@ -1,0 +1,72 @@
+//! `GET /v1/keys`: lists key names, one page at a time.
+
+use serde_json::{Value, json};
+
+use crate::api::embed::Reply;
+use crate::api::http::json;
+use crate::api::http::limits::HTTP_KEYS_MAX;
+use crate::api::http::query::RequestOptions;
+use crate::api::http::response::{HttpError, HttpResult, with_json};
+use crate::api::http::session::HttpSession;
+use crate::data::value::CustomType;
+
+use super::ApiRequest;
+
+/// The default `COUNT`, as for `SCAN`.
+const COUNT: usize = 10;
+
+/// The header of the console's requests.
+const CONSOLE: &str = "quorate-console";
+
+const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+
+/// Works like `SCAN`: the cursor `"0"` marks the end. Lists only keys that the user may access.
+pub async fn keys(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let options = RequestOptions::take(&mut query)?;
+    let cursor = query.one("cursor")?.unwrap_or_else(|| b"0".to_vec());
+    let expected = format!("1 to {HTTP_KEYS_MAX}");
+    let read = |text: &str| {
+        text.parse()
+            .ok()
+            .filter(|count| (1..=HTTP_KEYS_MAX).contains(count))
+    };
+    let count = query
+        .read_one("count", &expected, read)?
+        .unwrap_or(COUNT)
+        .to_string();
+    let pattern = query.one("match")?;
+    let kind = query.read_one("type", &TYPES.join(", "), |text| {
+        let custom = || CustomType::find(text.as_bytes()).map(|custom| custom.name);
+        TYPES
+            .iter()
+            .find(|kind| **kind == text)
+            .copied()
+            .or_else(custom)
+    })?;
+    query.finish()?;
+    let session = HttpSession::open(request.state, request.identity, options).await?;
+    if request.parts.headers.contains_key(CONSOLE) {
+        session.name_as_tool().await;
+    }
+    let mut scan: Vec<&[u8]> = vec![b"SCAN", &cursor, b"COUNT", count.as_bytes()];
+    if let Some(pattern) = &pattern {
+        scan.extend([b"MATCH", &pattern[..]]);
+    }
+    if let Some(kind) = &kind {
+        scan.extend([b"TYPE", kind.as_bytes()]);
+    }
+    let reply = session.call(&scan).await?;
+    let [next, found] = reply.items() else {
+        return Err(HttpError::bad_request("unexpected reply to SCAN"));
+    };
+    let may_see = session.key_filter();
+    let names = found.items().iter().filter_map(Reply::as_bytes);
+    let names = names
+        .filter(|name| may_see(name))
+        .map(|name| json::text(name.to_vec()));
+    let names: Vec<Value> = names.collect();
+    Ok(with_json(
+        &json!({ "cursor": next.as_str(), "keys": names }),
+    ))
+}

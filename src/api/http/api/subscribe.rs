@@ -1,0 +1,128 @@
+//! `GET /v1/subscribe`: pub/sub messages as server-sent events.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::UnixStream;
+use tokio::time::{Interval, interval};
+
+use crate::api::embed::Reply;
+use crate::api::http::body::ChunkSource;
+use crate::api::http::json;
+use crate::api::http::limits::HTTP_KEEPALIVE_S;
+use crate::api::http::query::RequestOptions;
+use crate::api::http::response::{HttpError, HttpResult, with_type};
+use crate::api::http::session::HttpSession;
+use crate::net::resp::reply_bytes;
+use crate::server::inprocess::parse;
+
+use super::ApiRequest;
+
+/// The size of one socket read.
+const READ_BYTES: usize = 16 * 1024;
+
+/// Subscribes to each `channel` and `pattern`. The response starts once all subscriptions are active.
+pub async fn subscribe(request: ApiRequest<'_>) -> HttpResult {
+    let mut query = request.query;
+    let (channels, patterns) = (query.all("channel"), query.all("pattern"));
+    query.finish()?;
+    if channels.is_empty() && patterns.is_empty() {
+        return Err(HttpError::bad_request(
+            "at least one 'channel' or 'pattern' is required",
+        ));
+    }
+    let session =
+        HttpSession::open(request.state, request.identity, RequestOptions::default()).await?;
+    let commands = [(&b"SUBSCRIBE"[..], &channels), (b"PSUBSCRIBE", &patterns)];
+    let commands = commands.into_iter().filter(|(_, names)| !names.is_empty());
+    let commands = commands.map(|(name, names)| {
+        let names = names.iter().map(|name| &name[..]);
+        std::iter::once(name).chain(names).collect()
+    });
+    let failed = |error: io::Error| {
+        HttpError::from_message(format!("BUSY cannot open a connection: {error}"))
+    };
+    let socket = session
+        .connect(&commands.collect::<Vec<_>>())
+        .map_err(failed)?;
+    socket.set_nonblocking(true).map_err(failed)?;
+    let mut subscriber = Subscriber {
+        socket: UnixStream::from_std(socket).map_err(failed)?,
+        received: Vec::new(),
+        keepalive: interval(Duration::from_secs(HTTP_KEEPALIVE_S)),
+    };
+    for _ in 0..session.auth_reply_count() + channels.len() + patterns.len() {
+        match poll_fn(|context| subscriber.poll_message(context)).await {
+            Some(Reply::Error(text)) => return Err(HttpError::from_message(text)),
+            Some(_) => {}
+            None => {
+                return Err(HttpError::from_message(
+                    "SHUTDOWN the node closed the connection".into(),
+                ));
+            }
+        }
+    }
+    let chunks: ChunkSource = Box::new(move |context| subscriber.poll_events(context));
+    Ok(with_type("text/event-stream", chunks))
+}
+
+/// A subscribed RESP connection to the node.
+struct Subscriber {
+    socket: UnixStream,
+    received: Vec<u8>,
+    keepalive: Interval,
+}
+
+impl Subscriber {
+    /// The next message; `None` when the node has ended the connection.
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
+        loop {
+            if let Some(length) = reply_bytes(&self.received) {
+                let message = parse(&self.received[..length]);
+                self.received.drain(..length);
+                return Poll::Ready(message);
+            }
+            let mut bytes = [0; READ_BYTES];
+            let mut buffer = ReadBuf::new(&mut bytes);
+            let read = ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer));
+            if read.is_err() || buffer.filled().is_empty() {
+                return Poll::Ready(None);
+            }
+            self.received.extend_from_slice(buffer.filled());
+        }
+    }
+
+    /// Returns the next message as an event. When idle, sends a keepalive comment, so that both sides detect a dead
+    /// connection.
+    fn poll_events(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        match self.poll_message(context) {
+            Poll::Ready(message) => Poll::Ready(message.map(|message| event(message).into())),
+            Poll::Pending => {
+                ready!(self.keepalive.poll_tick(context));
+                Poll::Ready(Some(Bytes::from_static(b":\n\n")))
+            }
+        }
+    }
+}
+
+/// Formats a pub/sub message and its channel as a server-sent event.
+fn event(message: Reply) -> String {
+    let Reply::Array(parts) = message else {
+        return ":\n\n".into();
+    };
+    let parts: Vec<Value> = parts.into_iter().map(json::from_reply).collect();
+    let data = match &parts[..] {
+        [_, channel, message] => json!({ "channel": channel, "message": message }),
+        [_, pattern, channel, message] => {
+            json!({ "pattern": pattern, "channel": channel, "message": message })
+        }
+        _ => return ":\n\n".into(),
+    };
+    format!("event: message\ndata: {data}\n\n")
+}

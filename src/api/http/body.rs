@@ -1,0 +1,188 @@
+//! Request and response bodies.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::StatusCode;
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+
+use crate::api::http::limits::{HTTP_BODY_BYTES_MAX, HTTP_BODY_TIMEOUT_S, HTTP_FRAME_BYTES};
+
+use super::connections::RequestGuard;
+use super::response::HttpError;
+use super::state::{BodyBudget, BodyReservation};
+
+/// A response body.
+pub struct Payload {
+    content: Content,
+    /// Counts against the memory budget until the body is sent.
+    _reservation: Option<BodyReservation>,
+    _request: Option<RequestGuard>,
+}
+
+enum Content {
+    Buffered(Bytes),
+    Streamed(ChunkSource),
+}
+
+/// Polls for the next chunk of a streamed body.
+pub type ChunkSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Bytes>>>;
+
+impl Payload {
+    /// Builds a body that holds `reservation`, which is grown to the body's size if necessary.
+    ///
+    /// # Errors
+    /// The memory budget is exhausted.
+    pub fn with_reservation(
+        bytes: Vec<u8>,
+        mut reservation: BodyReservation,
+    ) -> Result<Payload, HttpError> {
+        if !reservation.grow(bytes.len().saturating_sub(reservation.bytes())) {
+            return Err(busy());
+        }
+        Ok(Payload {
+            _reservation: Some(reservation),
+            ..bytes.into()
+        })
+    }
+
+    /// Keeps the request marked as active until the body is sent.
+    pub fn with_guard(self, request: RequestGuard) -> Payload {
+        Payload {
+            _request: Some(request),
+            ..self
+        }
+    }
+}
+
+/// Reserves `bytes` of the memory budget for bodies.
+///
+/// # Errors
+/// The memory budget is exhausted.
+pub fn reserve(budget: &BodyBudget, bytes: usize) -> Result<BodyReservation, HttpError> {
+    budget.reserve(bytes).ok_or_else(busy)
+}
+
+fn busy() -> HttpError {
+    HttpError::from_message("BUSY the memory limit for request bodies is reached".into())
+}
+
+impl From<Content> for Payload {
+    fn from(content: Content) -> Payload {
+        Payload {
+            content,
+            _reservation: None,
+            _request: None,
+        }
+    }
+}
+
+impl From<Vec<u8>> for Payload {
+    fn from(bytes: Vec<u8>) -> Payload {
+        Content::Buffered(bytes.into()).into()
+    }
+}
+
+impl From<&'static str> for Payload {
+    fn from(text: &'static str) -> Payload {
+        Content::Buffered(text.into()).into()
+    }
+}
+
+impl From<ChunkSource> for Payload {
+    fn from(chunks: ChunkSource) -> Payload {
+        Content::Streamed(chunks).into()
+    }
+}
+
+impl Body for Payload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let next = match &mut self.content {
+            // Send in chunks, so that the reservation is held while a client does not read.
+            Content::Buffered(bytes) => {
+                let chunk = bytes.split_to(bytes.len().min(HTTP_FRAME_BYTES));
+                Poll::Ready((!chunk.is_empty()).then_some(chunk))
+            }
+            Content::Streamed(next) => next(context),
+        };
+        next.map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(&self.content, Content::Buffered(bytes) if bytes.is_empty())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.content {
+            Content::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Streamed(_) => SizeHint::default(),
+        }
+    }
+}
+
+/// A request body. It counts against the memory budget until dropped.
+pub struct RequestBody {
+    bytes: Vec<u8>,
+    _reservation: BodyReservation,
+}
+
+impl Deref for RequestBody {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Reads a request's body to its end.
+///
+/// # Errors
+/// The body is too large or incomplete, or it times out.
+pub async fn receive(mut body: Incoming, budget: &BodyBudget) -> Result<RequestBody, HttpError> {
+    let too_large = || {
+        let text = format!("request body too large: the limit is {HTTP_BODY_BYTES_MAX} bytes");
+        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    };
+    if body.size_hint().lower() > HTTP_BODY_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    let read = async {
+        let mut bytes = Vec::new();
+        let mut reservation = reserve(budget, 0)?;
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+            let frame = frame.map_err(|_| HttpError::bad_request("incomplete request body"))?;
+            let Ok(chunk) = frame.into_data() else {
+                continue;
+            };
+            if bytes.len() + chunk.len() > HTTP_BODY_BYTES_MAX {
+                return Err(too_large());
+            }
+            if !reservation.grow(chunk.len()) {
+                return Err(busy());
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(RequestBody {
+            bytes,
+            _reservation: reservation,
+        })
+    };
+    let timed_out = |_| {
+        HttpError::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "timed out reading the request body",
+        )
+    };
+    let read = tokio::time::timeout(Duration::from_secs(HTTP_BODY_TIMEOUT_S), read);
+    read.await.map_err(timed_out)?
+}

@@ -1,0 +1,151 @@
+//! Query strings and percent-decoding.
+
+use crate::base::config::{Consistency, Durability};
+use crate::base::limits::DATABASES;
+
+use super::response::HttpError;
+
+/// A request's query parameters. Reading one removes it, so any that remain at the end are unknown.
+pub struct Query(Vec<(Vec<u8>, Vec<u8>)>);
+
+impl Query {
+    /// # Errors
+    /// A `%` without two digits.
+    pub fn parse(text: Option<&str>) -> Result<Query, HttpError> {
+        let pairs = text.unwrap_or_default().split('&');
+        let pairs = pairs.filter(|pair| !pair.is_empty()).map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let decode = |text: &str| decode(&text.replace('+', " "));
+            Ok((decode(name)?, decode(value)?))
+        });
+        pairs.collect::<Result<_, HttpError>>().map(Query)
+    }
+
+    /// Removes and returns all values of a repeatable parameter.
+    pub fn all(&mut self, name: &str) -> Vec<Vec<u8>> {
+        let taken = self.0.extract_if(.., |(other, _)| other == name.as_bytes());
+        taken.map(|(_, value)| value).collect()
+    }
+
+    /// # Errors
+    /// The parameter is repeated.
+    pub fn one(&mut self, name: &str) -> Result<Option<Vec<u8>>, HttpError> {
+        let mut values = self.all(name);
+        match values.len() {
+            0..=1 => Ok(values.pop()),
+            _ => Err(HttpError::bad_request(format!(
+                "duplicate parameter '{name}'"
+            ))),
+        }
+    }
+
+    /// Removes a parameter and parses it with `parse`.
+    ///
+    /// # Errors
+    /// The value is invalid. `expected` describes valid values for the message.
+    pub fn read_one<T>(
+        &mut self,
+        name: &str,
+        expected: &str,
+        read: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, HttpError> {
+        let Some(value) = self.one(name)? else {
+            return Ok(None);
+        };
+        let found = std::str::from_utf8(&value).ok().and_then(read);
+        let invalid = || HttpError::bad_request(format!("'{name}' should be {expected}"));
+        found.map(Some).ok_or_else(invalid)
+    }
+
+    /// Parses `true` or `false`. A bare name means `true`.
+    pub fn flag(&mut self, name: &str) -> Result<bool, HttpError> {
+        let read = |text: &str| match text {
+            "" | "true" => Some(true),
+            "false" => Some(false),
+            _ => None,
+        };
+        Ok(self.read_one(name, "true or false", read)?.unwrap_or(false))
+    }
+
+    /// # Errors
+    /// An unknown parameter remains.
+    pub fn finish(self) -> Result<(), HttpError> {
+        match self.0.first() {
+            None => Ok(()),
+            Some((name, _)) => {
+                let name = String::from_utf8_lossy(name);
+                Err(HttpError::bad_request(format!(
+                    "unknown parameter '{name}'"
+                )))
+            }
+        }
+    }
+}
+
+/// The database and the levels that a request's commands use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RequestOptions {
+    pub db: usize,
+    pub consistency: Option<Consistency>,
+    pub durability: Option<Durability>,
+}
+
+impl RequestOptions {
+    /// # Errors
+    /// `db`, `consistency` or `durability` is invalid.
+    pub fn take(query: &mut Query) -> Result<RequestOptions, HttpError> {
+        let number = |text: &str| text.parse().ok().filter(|db| *db < DATABASES);
+        let db = query.read_one("db", &format!("0 to {}", DATABASES - 1), number)?;
+        let levels = "stale, bounded:<ms>, leader or linearizable";
+        let consistency = query.read_one("consistency", levels, |text| {
+            Consistency::parse(&text.split([':', ' ']).collect::<Vec<_>>())
+        })?;
+        let levels = "low, medium, high or all";
+        Ok(RequestOptions {
+            db: db.unwrap_or(0),
+            consistency,
+            durability: query.read_one("durability", levels, Durability::parse)?,
+        })
+    }
+}
+
+/// Percent-decodes `text`.
+///
+/// # Errors
+/// A `%` without two digits.
+pub fn decode(text: &str) -> Result<Vec<u8>, HttpError> {
+    // The library would pass a malformed escape through.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    match text.split('%').skip(1).all(is_escape) {
+        true => Ok(percent_encoding::percent_decode_str(text).collect()),
+        false => Err(HttpError::bad_request(
+            "invalid percent-encoding in the URL: % needs two hex digits",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_parsed_and_invalid_ones_rejected() {
+        let mut query =
+            Query::parse(Some("a=1&b=%41+%2B&b=&c&db=3&consistency=bounded:7")).unwrap();
+        assert_eq!(query.one("a").unwrap(), Some(b"1".to_vec()));
+        assert_eq!(query.all("b"), [b"A +".to_vec(), b"".to_vec()]);
+        assert!(query.flag("c").unwrap() && !query.flag("d").unwrap());
+        let options = RequestOptions::take(&mut query).unwrap();
+        let consistency = Some(Consistency::Bounded(7));
+        assert_eq!((options.db, options.consistency), (3, consistency));
+        assert!(query.finish().is_ok());
+        for invalid in ["db=16", "db=x", "db=1&db=1", "durability=hi", "x=1"] {
+            let mut query = Query::parse(Some(invalid)).unwrap();
+            let taken = RequestOptions::take(&mut query).and_then(|_| query.finish());
+            assert!(taken.is_err(), "{invalid}");
+        }
+        for invalid in ["%", "%4", "%+1", "%zz", "a%C3%A"] {
+            assert!(decode(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! HTTP responses, and the mapping from engine errors to status codes.
+
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::{Response, StatusCode};
+use serde_json::{Value, json};
+
+use crate::api::embed::Error;
+
+use super::body::Payload;
+
+pub type HttpResponse = Response<Payload>;
+pub type HttpResult = Result<HttpResponse, HttpError>;
+
+/// The header with the leader's address, sent with status 421.
+const LEADER: HeaderName = HeaderName::from_static("quorate-leader");
+
+/// The `WWW-Authenticate` challenge, which makes a browser prompt for credentials.
+const CHALLENGE: &str = "Basic realm=\"quorate\", charset=\"UTF-8\"";
+
+/// An error response: a status, and a message that starts with an error code, as in RESP.
+#[derive(Debug)]
+pub struct HttpError {
+    pub status: StatusCode,
+    text: String,
+    headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl HttpError {
+    /// Prepends `ERR` if `text` has no error code.
+    pub fn new(status: StatusCode, text: impl Into<String>) -> HttpError {
+        let text = text.into();
+        let has_code = code_of(&text).is_some();
+        HttpError {
+            status,
+            text: if has_code {
+                text
+            } else {
+                format!("ERR {text}")
+            },
+            headers: Vec::new(),
+        }
+    }
+
+    pub fn bad_request(text: impl Into<String>) -> HttpError {
+        HttpError::new(StatusCode::BAD_REQUEST, text)
+    }
+
+    /// Derives the status and headers from the error code that `text` starts with.
+    pub fn from_message(text: String) -> HttpError {
+        let error = HttpError::new(status_of(&text), text);
+        match error.status {
+            StatusCode::UNAUTHORIZED => error.with_header(header::WWW_AUTHENTICATE, CHALLENGE),
+            StatusCode::SERVICE_UNAVAILABLE => error.with_header(header::RETRY_AFTER, "1"),
+            StatusCode::MISDIRECTED_REQUEST => {
+                let leader = error.text.split(' ').nth(2).unwrap_or_default().to_string();
+                error.with_header(LEADER, &leader)
+            }
+            _ => error,
+        }
+    }
+
+    pub fn with_header(mut self, name: HeaderName, value: &str) -> HttpError {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            self.headers.push((name, value));
+        }
+        self
+    }
+
+    /// The error as JSON.
+    pub fn json(&self) -> Value {
+        json!({ "code": code_of(&self.text), "error": self.text })
+    }
+
+    pub fn into_response(self) -> HttpResponse {
+        let mut response = with_json(&self.json());
+        *response.status_mut() = self.status;
+        response.headers_mut().extend(self.headers);
+        response
+    }
+}
+
+impl From<Error> for HttpError {
+    fn from(error: Error) -> HttpError {
+        HttpError::from_message(error.text().to_string())
+    }
+}
+
+/// The error code at the start of a message.
+fn code_of(text: &str) -> Option<&str> {
+    let word = text.split(' ').next()?;
+    let is_code = word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_uppercase());
+    is_code.then_some(word)
+}
+
+/// Maps an error message to its HTTP status.
+fn status_of(text: &str) -> StatusCode {
+    match code_of(text).unwrap_or_default() {
+        "NOAUTH" | "WRONGPASS" => StatusCode::UNAUTHORIZED,
+        "NOPERM" | "DENIED" => StatusCode::FORBIDDEN,
+        "WRONGTYPE" | "BUSYKEY" | "BUSYGROUP" | "EXECABORT" | "NOTBUSY" => StatusCode::CONFLICT,
+        "MOVED" => StatusCode::MISDIRECTED_REQUEST,
+        // Nothing was done: the client can retry later or on another node.
+        "CLUSTERDOWN" | "TRYAGAIN" | "BUSY" | "LOADING" | "MISCONF" | "NOREPLICAS" | "SHUTDOWN" => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
+        // The write may or may not have been applied.
+        "UNCERTAIN" => StatusCode::GATEWAY_TIMEOUT,
+        "OOM" => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::BAD_REQUEST,
+    }
+}
+
+/// A 200 response with the given content type.
+pub fn with_type(kind: &'static str, body: impl Into<Payload>) -> HttpResponse {
+    let mut response = Response::new(body.into());
+    let kind = HeaderValue::from_static(kind);
+    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    response
+}
+
+pub fn with_json(value: &Value) -> HttpResponse {
+    with_type("application/json", value.to_string().into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn engine_errors_map_to_statuses_and_headers() {
+        let convert = |text: &str| {
+            let response = HttpError::from_message(text.into()).into_response();
+            let header_text = |name: HeaderName| {
+                let value = response.headers().get(name);
+                value
+                    .map_or("", |value| value.to_str().unwrap())
+                    .to_string()
+            };
+            let headers = [LEADER, header::RETRY_AFTER, header::WWW_AUTHENTICATE].map(header_text);
+            (response.status().as_u16(), headers.concat())
+        };
+        for (text, status, headers) in [
+            ("ERR syntax error", 400, ""),
+            ("NOAUTH Authentication required.", 401, CHALLENGE),
+            ("NOPERM no", 403, ""),
+            ("WRONGTYPE Operation", 409, ""),
+            ("MOVED 7 10.0.0.1:6379", 421, "10.0.0.1:6379"),
+            ("CROSSSLOT Keys in request", 400, ""),
+            ("CLUSTERDOWN no leader is known", 503, "1"),
+            ("UNCERTAIN it may be done", 504, ""),
+            ("OOM command not allowed", 507, ""),
+            ("without a code", 400, ""),
+        ] {
+            assert_eq!(convert(text), (status, headers.to_string()), "{text}");
+        }
+        let plain = HttpError::bad_request("no such thing").json();
+        assert_eq!(
+            plain,
+            json!({ "code": "ERR", "error": "ERR no such thing" })
+        );
+    }
+}

@@ -1,0 +1,256 @@
+//! The HTTP thread: listeners, TLS and timeouts.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::fmt;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::future::{AbortHandle, Abortable};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use crate::api::embed::Node;
+use crate::base::config::Config;
+use crate::base::error::{Fatal, advice};
+use crate::net::tls::Settings;
+use crate::rt::socket::set_timeout;
+use crate::rt::{descriptor_budget, lower_priority};
+
+use super::auth::ConnectionInfo;
+use super::connections::{ConnectionEntry, ConnectionTable};
+use super::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADER_TIMEOUT_S, HTTP_TCP_TIMEOUT_S};
+use super::listening::listen;
+use super::routes::handle;
+use super::state::{HttpState, host_names};
+
+/// How often the certificate files are checked for changes.
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An HTTP server whose listeners are bound, but which is not serving yet.
+pub struct Server {
+    listeners: Vec<TcpListener>,
+    certificate: Option<Certificate>,
+    names: Vec<String>,
+}
+
+impl Server {
+    /// Binds the listeners for `http-port` and `http-bind`. Returns `None` if HTTP is disabled.
+    ///
+    /// # Errors
+    /// An address cannot be bound, or the certificate cannot be loaded.
+    pub fn of(config: &Config) -> Result<Option<Server>, Fatal> {
+        let port = config.http_port();
+        if port == 0 {
+            return Ok(None);
+        }
+        let certificate = match config.http_tls() {
+            true => Some(Certificate::read(config).map_err(Fatal::Setup)?),
+            false => None,
+        };
+        Ok(Some(Server {
+            listeners: listen(config.http_bind(), port)?,
+            certificate,
+            names: host_names(config),
+        }))
+    }
+
+    /// Serves HTTP for `node` on a dedicated thread, until the node stops.
+    ///
+    /// # Errors
+    /// The thread or its runtime cannot be created.
+    pub fn start(self, node: Node) -> Result<(), Fatal> {
+        let failed = |error: io::Error| {
+            Fatal::Setup(format!(
+                "cannot spawn the HTTP thread: {error}{}",
+                advice(&error)
+            ))
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(failed)?;
+        for listener in &self.listeners {
+            listener.set_nonblocking(true).map_err(failed)?;
+        }
+        let run = move || {
+            lower_priority();
+            LocalSet::new().block_on(&runtime, self.run(node));
+        };
+        let thread = std::thread::Builder::new().name("http".into());
+        thread.spawn(run).map(drop).map_err(failed)
+    }
+
+    async fn run(self, node: Node) {
+        let ended = node.ended();
+        let state = Rc::new(HttpState::new(node, self.names));
+        let certificate = self.certificate.map(|one| Rc::new(RefCell::new(one)));
+        let connections = ConnectionTable::new(descriptor_budget().http_connections());
+        for listener in self.listeners {
+            match tokio::net::TcpListener::from_std(listener) {
+                Ok(listener) => {
+                    let (state, certificate) = (state.clone(), certificate.clone());
+                    spawn_local(accept(listener, state, certificate, connections.clone()));
+                }
+                Err(error) => tracing::error!("HTTP: {error}"),
+            }
+        }
+        // Returning cancels the spawned tasks.
+        let _ = ended.await;
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = self.listeners.iter().flat_map(|one| one.local_addr());
+        let texts: Vec<String> = addresses.map(|address| address.to_string()).collect();
+        let secured = if self.certificate.is_some() {
+            " (TLS)"
+        } else {
+            ""
+        };
+        write!(f, "{}{secured}", texts.join(", "))
+    }
+}
+
+async fn accept(
+    listener: tokio::net::TcpListener,
+    state: Rc<HttpState>,
+    certificate: Option<Rc<RefCell<Certificate>>>,
+    connections: Rc<ConnectionTable>,
+) {
+    let mut is_failing = false;
+    loop {
+        let accepted = listener.accept().await;
+        let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
+        let (socket, address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if !was_failing {
+                    tracing::warn!("HTTP: accept: {error}; retrying");
+                }
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        if !descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
+            continue;
+        }
+        let (abort, registration) = AbortHandle::new_pair();
+        // A connection that is not admitted is closed.
+        if let Some(entry) = connections.admit(abort) {
+            let server = certificate.as_ref().map(|one| one.borrow_mut().current());
+            let task = handle_connection(socket, address, server, state.clone(), entry);
+            spawn_local(Abortable::new(task, registration));
+            // An evicted connection closes its socket only when its task runs.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Performs the TLS handshake, if enabled, then serves the connection.
+async fn handle_connection(
+    socket: TcpStream,
+    address: SocketAddr,
+    server: Option<Arc<ServerConfig>>,
+    state: Rc<HttpState>,
+    entry: Rc<ConnectionEntry>,
+) {
+    // These fail if the client has already disconnected, which the first read reports.
+    let _ = socket.set_nodelay(true);
+    let _ = set_timeout(&socket, Duration::from_secs(HTTP_TCP_TIMEOUT_S));
+    let connection = ConnectionInfo {
+        address,
+        is_tls: server.is_some(),
+    };
+    let Some(server) = server else {
+        return serve_http(socket, connection, state, entry).await;
+    };
+    let handshake = TlsAcceptor::from(server).accept(socket);
+    match timeout(Duration::from_secs(HTTP_HEADER_TIMEOUT_S), handshake).await {
+        Ok(Ok(stream)) => serve_http(stream, connection, state, entry).await,
+        Ok(Err(error)) => tracing::debug!("HTTP: the TLS handshake of {address} failed: {error}"),
+        Err(_) => {}
+    }
+}
+
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    connection: ConnectionInfo,
+    state: Rc<HttpState>,
+    entry: Rc<ConnectionEntry>,
+) {
+    let service = service_fn(|request| {
+        let (state, guard) = (state.clone(), entry.start_request());
+        async move {
+            let response = handle(state, connection, request).await;
+            Ok::<_, Infallible>(response.map(|payload| payload.with_guard(guard)))
+        }
+    });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(Duration::from_secs(HTTP_HEADER_TIMEOUT_S))
+        .max_buf_size(HTTP_HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!("HTTP: {}: {error}", connection.address);
+    }
+}
+
+/// The server's TLS configuration, reloaded when its files change.
+struct Certificate {
+    settings: Settings,
+    server: Arc<ServerConfig>,
+    modified: [Option<SystemTime>; 2],
+    last_poll: Instant,
+}
+
+impl Certificate {
+    fn read(config: &Config) -> Result<Certificate, String> {
+        let settings = Settings::of(config).without_client_certificates();
+        Ok(Certificate {
+            modified: settings.modified_times(),
+            server: server(&settings)?,
+            settings,
+            last_poll: Instant::now(),
+        })
+    }
+
+    /// Returns the configuration for a new connection, after reloading it if necessary.
+    fn current(&mut self) -> Arc<ServerConfig> {
+        if self.last_poll.elapsed() > CERTIFICATE_POLL_INTERVAL {
+            self.last_poll = Instant::now();
+            let changed = self.settings.modified_times();
+            if changed != self.modified {
+                self.modified = changed;
+                match server(&self.settings) {
+                    Ok(server) => self.server = server,
+                    Err(reason) => {
+                        tracing::error!(
+                            "HTTPS reload failed; keeping the old certificate: {reason}"
+                        )
+                    }
+                }
+            }
+        }
+        self.server.clone()
+    }
+}
+
+fn server(settings: &Settings) -> Result<Arc<ServerConfig>, String> {
+    let mut server = ServerConfig::clone(&*settings.server()?);
+    server.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(server.into())
+}

@@ -1,0 +1,280 @@
+//! The engine session of one HTTP request, authenticated as an ACL user.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+use crate::api::embed::{Call, Error, Reply, Session};
+use crate::command::session::TOOL_NAME;
+use crate::data::acl::{DEFAULT, Password, Permission, User};
+
+use super::auth::{ClaimedIdentity, Credentials};
+use super::query::RequestOptions;
+use super::response::HttpError;
+use super::state::HttpState;
+
+/// An engine session that acts for the request's user.
+pub struct HttpSession<'s> {
+    state: &'s HttpState,
+    session: Session,
+    address: SocketAddr,
+    /// The user name and password. `None` means the default user, which may still require a password.
+    login: Option<[Vec<u8>; 2]>,
+}
+
+/// One command of a transaction.
+pub enum Step<'a> {
+    /// The client's command, subject to its ACL rules.
+    User(Vec<&'a [u8]>),
+    /// A command that the server adds to build the response. It bypasses ACL rules.
+    Internal(Vec<&'a [u8]>),
+}
+
+impl<'s> HttpSession<'s> {
+    /// # Errors
+    /// The credentials are wrong, or the user may not choose this database or these levels.
+    pub async fn open(
+        state: &'s HttpState,
+        identity: ClaimedIdentity,
+        options: RequestOptions,
+    ) -> Result<HttpSession<'s>, HttpError> {
+        let address = identity.address;
+        let mut session = state.node.session().of_guest(&address.to_string());
+        if let Some(level) = options.consistency {
+            session = session.at(level);
+        }
+        if let Some(level) = options.durability {
+            session = session.with(level);
+        }
+        let login = match identity.credentials {
+            Some(Credentials::Basic(name, password)) => Some([name, password]),
+            Some(Credentials::Token(token)) => {
+                Some([resolve_token(state, &session, &token).await?, token])
+            }
+            None if identity.is_local => None,
+            None => {
+                return Err(no_auth(
+                    "remote clients must authenticate as a user with a password",
+                ));
+            }
+        };
+        if let Some([name, password]) = &login {
+            session.execute([b"AUTH", &name[..], password]).await?;
+            let users = state.node.users();
+            // A user that is not in this node's snapshot yet may be `nopass`.
+            let is_nopass = users.get(name).is_none_or(|user| user.takes_any());
+            if is_nopass && !identity.is_local {
+                return Err(no_auth(
+                    "this user has no password, which remote clients need",
+                ));
+            }
+        }
+        let session = HttpSession {
+            state,
+            session,
+            address,
+            login,
+        };
+        if let Some(level) = options.consistency {
+            session
+                .check_level("CONSISTENCY", &level.to_string())
+                .await?;
+        }
+        if let Some(level) = options.durability {
+            session.check_level("DURABILITY", level.name()).await?;
+        }
+        if options.db != 0 {
+            session.call(&["SELECT", &options.db.to_string()]).await?;
+        }
+        Ok(session)
+    }
+
+    /// Checks that the user could choose this level over RESP: by `WITH`, or by the subcommand `kind` of `CLIENT`.
+    async fn check_level(&self, kind: &str, level: &str) -> Result<(), HttpError> {
+        let words = || {
+            std::iter::once(kind)
+                .chain(level.split(' '))
+                .map(str::as_bytes)
+        };
+        let dry_run = [b"ACL", &b"DRYRUN"[..], self.user_name(), b"WITH"].into_iter();
+        let dry_run = dry_run.chain(words()).chain([&b"PING"[..]]);
+        let verdict = self
+            .session
+            .execute_freely(dry_run)
+            .ignoring_renames()
+            .await;
+        if !verdict.is_ok_and(|verdict| verdict.as_str() == Some("OK")) {
+            // Run as the user, so that a denial is in `ACL LOG`.
+            let client = std::iter::once(&b"CLIENT"[..]).chain(words());
+            self.session.execute(client).ignoring_renames().await?;
+        }
+        Ok(())
+    }
+
+    fn user_name(&self) -> &[u8] {
+        self.login.as_ref().map_or(DEFAULT, |[name, _]| name)
+    }
+
+    /// # Errors
+    /// The session is not authenticated.
+    pub async fn check_authenticated(&self) -> Result<(), HttpError> {
+        match self.session.execute(["PING"]).await {
+            Err(error) if error.text().starts_with("NOAUTH") => Err(error.into()),
+            // An authenticated user may lack permission for `PING`.
+            _ => Ok(()),
+        }
+    }
+
+    /// Names the client as a tool, so that its commands are not counted as incompatible with a group split.
+    pub async fn name_as_tool(&self) {
+        let name = self
+            .session
+            .execute_freely(["CLIENT", "SETNAME", TOOL_NAME]);
+        // On failure, the commands are merely counted.
+        let _ = name.ignoring_renames().await;
+    }
+
+    /// Executes a command as the user.
+    pub fn call<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+        self.session.execute(args)
+    }
+
+    /// Executes a command without ACL checks.
+    pub fn call_without_acl<A: AsRef<[u8]>>(&self, args: &[A]) -> Call {
+        self.session.execute_freely(args)
+    }
+
+    /// Executes commands in order as the user, and returns their replies.
+    pub async fn call_all(&self, commands: &[Vec<Vec<u8>>]) -> Vec<Result<Reply, Error>> {
+        join_all(commands.iter().map(|command| self.call(command))).await
+    }
+
+    /// Executes the steps atomically, and returns one reply for each.
+    ///
+    /// # Errors
+    /// A step is denied or invalid. Nothing is executed then.
+    pub async fn transaction(&self, steps: &[Step<'_>]) -> Result<Vec<Reply>, HttpError> {
+        self.queue(steps).await?;
+        let replies = self.exec().await?;
+        replies
+            .ok_or_else(|| HttpError::from_message("TRYAGAIN the transaction was aborted".into()))
+    }
+
+    /// Starts a transaction and queues the steps.
+    ///
+    /// # Errors
+    /// The same as for [`HttpSession::transaction`].
+    pub async fn queue(&self, steps: &[Step<'_>]) -> Result<(), HttpError> {
+        let steps = steps.iter().map(|step| match step {
+            Step::User(args) => self.call(args),
+            Step::Internal(args) => self.call_without_acl(args),
+        });
+        let multi = std::iter::once(self.call_without_acl(&["MULTI"]));
+        let queued = join_all(multi.chain(steps)).await;
+        queued.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(())
+    }
+
+    /// Runs `EXEC`. Returns `None` if a watched key has changed, which aborts the transaction.
+    ///
+    /// # Errors
+    /// The transaction failed, or its outcome is uncertain.
+    pub async fn exec(&self) -> Result<Option<Vec<Reply>>, HttpError> {
+        match self.call_without_acl(&["EXEC"]).await? {
+            Reply::Array(replies) => Ok(Some(replies)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a filter for the keys that the user may read or write.
+    pub fn key_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let user = self.state.node.users().get(self.user_name()).cloned();
+        move |key| user.as_ref().is_some_and(|user| may_access(user, key))
+    }
+
+    /// Returns a closure that looks up the session's current ACL user, or `None` once it is deleted or disabled.
+    pub fn user_lookup(&self) -> impl Fn() -> Option<Arc<User>> + use<> {
+        let (name, node) = (self.user_name().to_vec(), self.state.node.clone());
+        move || {
+            let user = node.users().get(&name).cloned();
+            user.filter(|user| user.is_on())
+        }
+    }
+
+    /// Opens a RESP connection as the user, and sends `commands` on it.
+    ///
+    /// # Errors
+    /// The process has no descriptors left outside the node's reserve.
+    pub fn connect(&self, commands: &[Vec<&[u8]>]) -> io::Result<UnixStream> {
+        let socket = self.state.node.connect(&self.address.ip().to_string())?;
+        if !crate::rt::descriptor_budget().leaves_reserve(socket.as_raw_fd(), 0) {
+            return Err(io::Error::from_raw_os_error(libc::EMFILE));
+        }
+        let login = self
+            .login
+            .iter()
+            .map(|[name, password]| vec![b"AUTH", &name[..], password]);
+        let mut bytes = Vec::new();
+        for command in login.chain(commands.iter().cloned()) {
+            crate::net::resp::encode_command(&command, &mut bytes);
+        }
+        // This cannot block: the commands come from the request headers, which are far smaller than the socket buffer.
+        (&socket).write_all(&bytes)?;
+        Ok(socket)
+    }
+
+    /// The number of `AUTH` replies that precede the replies to the commands of [`HttpSession::connect`].
+    pub fn auth_reply_count(&self) -> usize {
+        usize::from(self.login.is_some())
+    }
+}
+
+/// Whether the user may read or write this key.
+pub fn may_access(user: &User, key: &[u8]) -> bool {
+    let selectors = user.selectors().iter();
+    let mut kinds = selectors.flat_map(|one| [(one, Permission::READ), (one, Permission::WRITE)]);
+    kinds.any(|(one, permission)| one.may_touch(key, permission))
+}
+
+fn no_auth(text: &str) -> HttpError {
+    HttpError::from_message(format!("NOAUTH {text}"))
+}
+
+/// Finds the user whose password is `token`.
+///
+/// # Errors
+/// No user, or more than one, has this password. The error comes from a failed `AUTH`, so the engine throttles it.
+async fn resolve_token(
+    state: &HttpState,
+    session: &Session,
+    token: &[u8],
+) -> Result<Vec<u8>, HttpError> {
+    if let Some(name) = token_owner(state, token) {
+        return Ok(name);
+    }
+    let auth_result = session.execute([b"AUTH", &b""[..], token]).await;
+    // A newly created user may have reached this node's snapshot meanwhile.
+    match (token_owner(state, token), auth_result) {
+        (Some(name), _) => Ok(name),
+        (None, Err(error)) => Err(error.into()),
+        (None, Ok(_)) => Err(no_auth("the token matches no user's password")),
+    }
+}
+
+/// The only user whose password is `token`, if there is exactly one. O(passwords), each compared in constant time.
+fn token_owner(state: &HttpState, token: &[u8]) -> Option<Vec<u8>> {
+    let password = Password::of(token);
+    let users = state.node.users();
+    let owners = users
+        .iter()
+        .filter(|user| !user.takes_any() && user.takes(&password));
+    let names: Vec<Vec<u8>> = owners.map(|user| user.name().to_vec()).collect();
+    match &names[..] {
+        [name] => Some(name.clone()),
+        _ => None,
+    }
+}

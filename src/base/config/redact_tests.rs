@@ -1,0 +1,166 @@
+use super::*;
+use crate::base::config::Config;
+use crate::base::config::directive::Kind;
+use crate::base::config::ignored::ALIASES;
+use crate::base::config::table::DirectiveIndex;
+
+const SECRET: &str = "s3cret";
+
+/// Ways to write a secret into a URL, valid or not.
+const URLS: &[&str] = &[
+    "nats://me:s3cret@host/nodes",
+    "nats://s3cret@host/nodes",
+    "nats://me:%40s3cret%2F@[::1]:4222/nodes",
+    "nats://me:s3cret@s3cret/s3cret?s3cret,s3cret@host/nodes",
+    "nats:me:s3cret@host/nodes",
+    "tls://host/nodes?key-pass=s3cret",
+    "tls://host/nodes?key-pass=s3cret@s3cret",
+    "s3://KEY:s3cret/s3cret@bucket/folder",
+    "s3://bucket/folder?X-Amz-Signature=s3cret",
+    "REDISS://:s3cret@host:6379",
+    "me:s3cret@host:6379",
+    "me:s3cret://s3cret@host:6379",
+];
+
+/// Free-text directives that are known to hold no secret. Add a new one here or to a list in `redact.rs`.
+const PUBLIC: &str = "\
+    bind unixsocket unixsocketgroup tls-cert-file tls-key-file tls-ca-cert-file tls-ca-cert-dir tls-protocols \
+    tls-ciphers tls-ciphersuites http-bind aclfile dir sentinel-master-name zone logfile pidfile replicaof \
+    tls-dh-params-file tls-client-cert-file tls-client-key-file replica-announce-ip availability-zone \
+    cluster-announce-hostname cluster-announce-human-nodename cluster-announce-ip cluster-config-file \
+    cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-slot-stats-enabled appenddirname \
+    appendfilename dbfilename hash-seed aof_rewrite_cpulist bgsave_cpulist bio_cpulist server_cpulist \
+    bind-source-addr rdma-bind syslog-facility syslog-ident shutdown-on-sigint shutdown-on-sigterm \
+    ignore-warnings latency-tracking-info-percentiles locale-collate oom-score-adj-values proc-title-template \
+    debug-context";
+
+fn names() -> impl Iterator<Item = &'static str> {
+    let aliases = ALIASES.iter().map(|(alias, _)| *alias);
+    DirectiveIndex::all()
+        .map(|one| one.directive().name)
+        .chain(aliases)
+}
+
+/// All user-visible output of parsing a directive and of setting it at runtime.
+fn outputs(name: &str, value: &str) -> String {
+    let mut config = Config::default();
+    let set = config.clone().set(&[(name, value)]).err();
+    let read = config.read_text(&format!("{name} {value}")).err();
+    let errors = format!("{set:?} {read:?} {:?}", config.notices());
+    match is_secret(name.as_bytes()) {
+        true => format!("{errors} {:?} {config:?}", config.get("*")),
+        false => errors,
+    }
+}
+
+#[test]
+fn every_text_setting_is_classified() {
+    let is_text = |kind| matches!(kind, Kind::Text | Kind::List | Kind::Lines);
+    let texts = DirectiveIndex::all().map(DirectiveIndex::directive);
+    let texts = texts.filter(|one| is_text(one.kind)).map(|one| one.name);
+    let public: Vec<&str> = texts.filter(|name| !is_secret(name.as_bytes())).collect();
+    assert_eq!(public, Vec::from_iter(PUBLIC.split_whitespace()));
+    for (alias, name) in ALIASES {
+        assert_eq!(is_hidden(alias), is_hidden(name), "{alias}");
+        assert_eq!(takes_urls(alias), takes_urls(name), "{alias}");
+    }
+}
+
+#[test]
+fn no_setting_shows_a_secret() {
+    for name in names() {
+        let mut values = vec![
+            format!("1 requirepass {SECRET}"),
+            format!("1 -masterauth={SECRET}"),
+        ];
+        if is_secret(name.as_bytes()) {
+            values.clear();
+        }
+        if is_hidden(name) {
+            values.extend([SECRET, "s3cret s3cret", "\"s3cret"].map(String::from));
+        }
+        let is_free = |kind| matches!(kind, Kind::Addresses(_)) || is_secret(name.as_bytes());
+        let urls = match is_free(DirectiveIndex::find(name).unwrap().directive().kind) {
+            true => URLS,
+            false => &URLS[..1],
+        };
+        values.extend(urls.iter().map(ToString::to_string));
+        for value in values {
+            let output = outputs(name, &value);
+            assert!(!output.contains(SECRET), "{name} {value}: {output}");
+        }
+    }
+}
+
+#[test]
+fn lines_outside_the_table_show_no_secret() {
+    for name in ["include", "loadmodule", "discovr", ""] {
+        for url in URLS {
+            let error = Config::default().read_text(&format!("{name} {url}"));
+            assert!(!format!("{error:?}").contains(SECRET), "{error:?}");
+        }
+    }
+    let error = Config::default().read_text("rename-command CONFIG s3cret s3cret");
+    let error = error.unwrap_err().to_string();
+    assert!(
+        error.contains("'rename-command CONFIG (redacted)'"),
+        "{error}"
+    );
+}
+
+#[test]
+fn redaction_keeps_the_public_parts() {
+    for (text, expected) in [
+        ("nats://me:pw@host:1/a", "nats://(redacted)@host:1/a"),
+        ("tls://host/a?key-pass=pw", "tls://host/a?(redacted)"),
+        ("exec:/bin/find --token pw", "exec:/bin/find (redacted)"),
+    ] {
+        assert_eq!(redact(text), expected);
+    }
+    for text in [
+        "nats://host/a",
+        "s3://bucket/folder",
+        "dns:name@127.0.0.1:53",
+        "kubernetes:app=quorate",
+        "exec:/bin/find",
+        "host:1@2",
+        "/backups/a@b?",
+    ] {
+        assert_eq!(redact(text), text);
+    }
+}
+
+#[test]
+fn a_redacted_value_can_be_written_back_and_is_rewritten_in_full() {
+    let line = "discover nats://me:s3cret@host/nodes dns:name@::1\n";
+    let mut config = Config::default();
+    config.read_text(line).unwrap();
+    let output = config.get("discover").remove(0).1;
+    assert_eq!(output, "nats://(redacted)@host/nodes dns:name@::1");
+    assert!(
+        config
+            .set(&[("discover", &output)])
+            .unwrap()
+            .local
+            .is_empty()
+    );
+    assert_eq!(config.rewritten(line), line);
+}
+
+#[test]
+fn only_passwords_are_redacted() {
+    for (line, expected) in [
+        ("redis://me:e@h:1", "redis://me:***@h:1"),
+        ("redis://p@ss@h", "redis://***@h"),
+        ("redis:/:a/b@h", "redis:/:***@h"),
+        ("me:pw@h:1", "me:***@h:1"),
+        ("redis://h?password=pw", "redis://h?password=***"),
+        ("--port --requirepass e", "--port --requirepass ***"),
+        ("a:1@2,b:1@2,c:1 /run/a@b", "a:1@2,b:1@2,c:1 /run/a@b"),
+    ] {
+        assert_eq!(
+            super::redact_arguments(line, &super::words::split(line).unwrap()),
+            expected
+        );
+    }
+}

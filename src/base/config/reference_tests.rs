@@ -1,0 +1,127 @@
+//! Renders `docs/configuration.md` from the table of directives.
+
+use super::directive::{Directive, Effect, Kind};
+use super::ignored::{ALIASES, IGNORED};
+use super::table::{DIRECTIVES, SECTIONS};
+use super::value::format_memory;
+
+const PREAMBLE: &str = "\
+# Configuration
+
+Generated from `src/base/config/table.rs` by `scripts/fix`; do not edit.
+
+Settings come from a file in redis.conf syntax (one `directive value ..` per line, `#` comments, `include path`), \
+from standard input (`-`) and from the command line, in that order. The last value wins. Sizes take Redis' units, \
+such as `512mb`. Put secrets in the file: `ps` shows the command line.
+
+```
+quorate /etc/quorate/quorate.conf --port 7000 --durability medium
+```
+
+`CONFIG SET` changes the directives marked *runtime*. `CONFIG REWRITE` saves the current values to the file and \
+keeps its comments and order.
+
+A *node* directive applies to one node. A *cluster* directive is replicated: `CONFIG SET` changes it durably on all \
+nodes. Its line in a file applies at bootstrap and at every start of a single node; a member of a running cluster \
+only logs that its file differs. The same holds for the users that `aclfile` and `user` define.
+";
+
+const REDIS_FILES: &str = "
+## Files from Redis and Valkey
+
+Configuration and ACL files of Redis up to 8.8 and Valkey up to 9.1 work, with these exceptions:
+
+| In the file | Result |
+|---|---|
+| an ignored directive, or a bundled module and its settings | a notice at startup |
+| another value for a fixed directive, such as `databases` | a notice; the value stays |
+| `*-lrm` eviction policies; the event classes `ocSTIV` | a notice; `*-lru` is used, the classes are dropped |
+| `replicaof`; other modules | refused |
+| a restriction that cannot be enforced: `tls-auth-clients-user`, `resetdbs`, a `db=` rule that omits a database | refused |
+| an ACL rule that would read back differently, such as `+select\\|0 +@all` | refused |
+
+These directives are accepted and shown by `CONFIG GET`, but change nothing:
+
+| Directives | Reason |
+|---|---|
+";
+
+/// Compares a committed page with its rendering, or rewrites it if `GOLDEN_UPDATE` is set.
+pub(crate) fn expect_page(name: &str, rendered: &str) {
+    let path = format!("{}/docs/{name}", env!("CARGO_MANIFEST_DIR"));
+    if std::env::var_os("GOLDEN_UPDATE").is_some() {
+        std::fs::write(&path, rendered).unwrap();
+    }
+    let is_current = std::fs::read_to_string(&path).is_ok_and(|page| page == rendered);
+    assert!(is_current, "docs/{name} is out of date: run scripts/fix");
+}
+
+fn values(directive: &Directive) -> String {
+    let size = |bytes| format_memory(bytes as u64);
+    match directive.kind {
+        Kind::Memory {
+            min: 0,
+            max: i64::MAX,
+        } => "size".into(),
+        Kind::Memory { min, max: i64::MAX } => format!("size from {}", size(min)),
+        Kind::Memory { min, max } => format!("size, {}..{}", size(min), size(max)),
+        Kind::MemoryShare => "size, or 0%..100% of the machine's or container's memory".into(),
+        Kind::CoreList => "CPU list, such as 0-3,8".into(),
+        Kind::Permissions => "0..777".into(),
+        _ => directive.range().replace('|', ", ").replace('<', "\\<"),
+    }
+}
+
+/// The reason why a directive has no effect; `None` if it has one.
+fn reason(directive: &Directive) -> Option<String> {
+    match directive.effect {
+        Effect::Only(explanation) => Some(format!("Other values are refused: {explanation}.")),
+        Effect::Fixed(explanation) => Some(format!("Fixed: {explanation}.")),
+        Effect::Ignored(explanation) => Some(format!("Ignored: {explanation}.")),
+        _ => None,
+    }
+}
+
+fn row(directive: &Directive) -> String {
+    let (name, default, help) = (directive.name, directive.default, directive.help);
+    if let Some(reason) = reason(directive) {
+        return format!("| `{name}` | `{default}` | | | | {help} {reason} |\n");
+    }
+    let (when, scope) = match directive.effect {
+        Effect::Start => ("startup", "node"),
+        Effect::Live => ("runtime", "node"),
+        _ => ("runtime", "cluster"),
+    };
+    let values = values(directive);
+    format!("| `{name}` | `{default}` | {values} | {when} | {scope} | {help} |\n")
+}
+
+#[test]
+fn golden_page_is_current() {
+    let mut page = PREAMBLE.to_string();
+    for directive in DIRECTIVES {
+        if let Some((heading, _)) = SECTIONS.iter().find(|one| Some(one.1) == directive.id) {
+            page += &format!("\n## {heading}\n\n");
+            page += "| Directive | Default | Values | Set at | Scope | Meaning |\n";
+            page += "|---|---|---|---|---|---|\n";
+        }
+        page += &row(directive);
+    }
+    page += REDIS_FILES;
+    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
+    for directive in IGNORED {
+        let explanation = reason(directive).unwrap();
+        match groups.iter_mut().find(|group| group.0 == explanation) {
+            Some(group) => group.1.push(directive.name),
+            None => groups.push((explanation, vec![directive.name])),
+        }
+    }
+    for (explanation, names) in groups {
+        page += &format!("| `{}` | {explanation} |\n", names.join("`, `"));
+    }
+    page += "\n## Aliases\n\n| Alias | Directive |\n|---|---|\n";
+    for (alias, name) in ALIASES {
+        page += &format!("| `{alias}` | `{name}` |\n");
+    }
+    expect_page("configuration.md", &page);
+}

@@ -1,0 +1,172 @@
+//! Tests that the output of `CONFIG REWRITE` and the configuration files of Redis and Valkey parse correctly.
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::directive::Kind;
+use super::file::Reader;
+use super::table::{DIRECTIVES, Name};
+use super::{Config, Startup, words};
+
+fn read(text: &[u8]) -> Result<Config, String> {
+    let mut reader = Reader::new(|_, _| Ok(()));
+    reader.read_text(text, "f", 0);
+    reader.finish().map_err(|error| error.to_string())
+}
+
+/// Random bytes, biased towards characters that are special in a configuration file.
+fn arbitrary(random: &mut StdRng) -> Vec<u8> {
+    let special: Vec<&str> =
+        " |\n|\r|\t|\"|'|\\|#|\\x41|\0|\x0b|ü|\u{85}|\u{a0}|\u{2028}|\u{fffd}|\u{feff}|a"
+            .split('|')
+            .collect();
+    let piece = |random: &mut StdRng| match random.random_range(0..5) {
+        0 => vec![random.random()],
+        _ => special[random.random_range(0..special.len())].into(),
+    };
+    let count = random.random_range(0..6);
+    (0..count).flat_map(|_| piece(random)).collect()
+}
+
+#[test]
+fn any_bytes_are_quoted_into_one_word() {
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..20_000 {
+        let word = arbitrary(&mut random);
+        let quoted = words::quote(&word);
+        assert!(
+            !quoted.contains(crate::base::escape::is_control),
+            "{quoted:?}"
+        );
+        assert_eq!(words::split_bytes(quoted.as_bytes()), Some(vec![word]));
+    }
+}
+
+#[test]
+fn arbitrary_accepted_values_round_trip() {
+    for seed in 0..100 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let password = words::quote(arbitrary(&mut random));
+        let old = [b"# \xff\nrequirepass ", password.as_bytes()].concat();
+        let mut config = read(&old).unwrap();
+        let mut names = Vec::new();
+        for directive in DIRECTIVES {
+            let count = match directive.kind {
+                Kind::Text => 1,
+                Kind::List => random.random_range(0..3),
+                _ => continue,
+            };
+            let values = (0..count).map(|_| words::to_text(&arbitrary(&mut random)));
+            let (name, values) = (directive.id.unwrap(), values.collect::<Vec<_>>());
+            if name == Name::Requirepass || config.assign(name.into(), &values).is_ok() {
+                names.push(name);
+            }
+        }
+        assert!(names.len() > 20);
+        let written = config.rewritten_bytes(&old);
+        let reparsed = read(&written).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+        for name in names {
+            assert_eq!(
+                reparsed.value(name),
+                config.value(name),
+                "seed {seed}: {name}"
+            );
+        }
+        assert_eq!(reparsed.rewritten_bytes(&written), written, "seed {seed}");
+    }
+}
+
+#[test]
+fn hex_escapes_are_bytes() {
+    let config = read(br#"requirepass "gr\xc3\xbcn""#).unwrap();
+    assert_eq!(config.password(), Some("grün".as_bytes()));
+    let config = read(br#"requirepass "\xff""#).unwrap();
+    assert_eq!(config.password(), Some(&b"\xff"[..]));
+    let config = read(br#"cluster-secret "\xfc""#).unwrap();
+    assert_eq!((config.cluster_secret(), config.notices().len()), ("ü", 1));
+    assert_eq!(
+        read(b"dir \xfc").unwrap_err(),
+        "f:1: the line is not valid UTF-8"
+    );
+}
+
+#[test]
+fn rewritten_users_replace_included_ones_and_yield_to_the_command_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let (main, part) = (folder.path().join("main"), folder.path().join("part"));
+    std::fs::write(&part, "user a off\nuser c off\n").unwrap();
+    let text = format!("user a on\ninclude {}\nuser b on\n", part.display());
+    std::fs::write(&main, text).unwrap();
+    let args = [main.to_str().unwrap(), "--user", "b off"].map(String::from);
+    let Ok(Startup::Run(config)) = Config::from_args(&args) else {
+        panic!("refused");
+    };
+    assert_eq!(config.user_lines(), ["a on", "c off", "b off"]);
+}
+
+#[test]
+fn aliases_of_valkey_are_the_same_settings() {
+    let text = b"primaryuser u\nprimaryauth s3cret\ncommandlog-execution-slower-than 5\n\
+                 commandlog-slow-execution-max-len 1000000";
+    let config = read(text).unwrap();
+    assert_eq!(config.source_login(), (Some("u"), Some("s3cret")));
+    assert_eq!(config.slowlog_us_min(), Some(5));
+    assert_eq!(config.slowlog_len_max(), 1_000_000);
+    assert!(
+        config
+            .get("primary*")
+            .iter()
+            .all(|(_, text)| text.is_empty())
+    );
+}
+
+#[test]
+fn harmless_unsupported_directives_produce_a_notice() {
+    for (line, notice) in [
+        (
+            "loadmodule ./modules/rejson.so",
+            "commands are not supported",
+        ),
+        ("loadmodule /usr/lib/valkey/libsearch.so x", "not supported"),
+        ("search-timeout 5", "modules cannot be loaded"),
+        ("json.max-path-limit 5", "modules cannot be loaded"),
+        ("databases 64", "stays '16'"),
+        ("proto-max-bulk-len 1gb", "stays '536870912'"),
+        ("maxmemory-policy allkeys-lrm", "is 'allkeys-lru' instead"),
+        ("notify-keyspace-events KEaocS", "is 'KEa' instead"),
+        ("repl-diskless-load flush-before-load", "has no effect"),
+        ("cluster-slot-stats-enabled cpu net", "has no effect"),
+        ("watchdog-period 200", "has no effect"),
+    ] {
+        let config = read(line.as_bytes()).unwrap();
+        let notices = config.notices().join("\n");
+        assert!(notices.contains(notice), "{line}: {notices}");
+    }
+    let mut config = Config::default();
+    assert!(config.set(&[("maxmemory-policy", "allkeys-lrm")]).is_err());
+    assert!(config.set(&[("notify-keyspace-events", "Ko")]).is_err());
+}
+
+#[test]
+fn unenforced_access_restrictions_are_rejected() {
+    for (line, reason) in [
+        ("tls-auth-clients-user CN", "only 'off' is supported"),
+        ("tls-auth-clients-user URI", "only 'off' is supported"),
+        (
+            "loadmodule /usr/lib/libvalkey_ldap.so",
+            "modules are not supported",
+        ),
+        ("ts-port 6380", "did you mean 'tls-port'"),
+    ] {
+        let error = read(line.as_bytes()).unwrap_err();
+        assert!(error.contains(reason), "{line}: {error}");
+    }
+    let result = Config::default().set(&[("tls-auth-clients-user", "CN")]);
+    assert!(result.is_err());
+}
+
+#[test]
+fn an_address_with_a_separator_character_is_rejected() {
+    let error = read(br#"announce-address "a\x1cb:1""#).unwrap_err();
+    assert!(error.contains("cannot contain whitespace"), "{error}");
+}

@@ -1,0 +1,351 @@
+//! The settings of one node.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use crate::base::glob;
+
+use super::directive::Effect;
+use super::ignored::ALIASES;
+use super::level::Durability;
+use super::redact::{is_hidden, is_secret, redact, takes_urls};
+use super::table::{DIRECTIVES, DirectiveIndex, Name, defaults};
+use super::value::Value;
+use super::words;
+
+/// All settings of a node. Each core keeps a copy, and the node broadcasts changes.
+#[derive(Clone, PartialEq)]
+pub struct Config {
+    /// Indexed by [`DirectiveIndex`].
+    values: Vec<Value>,
+    /// Absolute path of the configuration file, which `CONFIG REWRITE` writes.
+    file: Option<PathBuf>,
+    /// See [`Config::notices`].
+    notices: Vec<String>,
+    /// See [`Config::lines_for_all`].
+    cluster_lines: Vec<(String, String)>,
+}
+
+/// The effects of a `CONFIG SET`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Changes {
+    /// The node-local settings that changed, without duplicates.
+    pub local: Vec<Name>,
+    /// The requested cluster-wide settings and their values, to be written to the catalog.
+    pub cluster_wide: Vec<(String, String)>,
+    /// The default user's new password; empty means that none is required.
+    pub password: Option<String>,
+}
+
+/// The reason why a `CONFIG SET` failed. Displays as Redis' message without the error code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SetError {
+    Unknown(String),
+    Refused { name: String, reason: String },
+}
+
+impl fmt::Display for SetError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SetError::Unknown(name) => write!(
+                f,
+                "Unknown option or number of arguments for CONFIG SET - '{name}'"
+            ),
+            SetError::Refused { name, reason } => write!(
+                f,
+                "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for SetError {}
+
+/// Setting one of these reloads the TLS files, even if the value is unchanged.
+const RELOAD_ON_SET: [Name; 5] = [
+    Name::TlsCertFile,
+    Name::TlsKeyFile,
+    Name::TlsKeyFilePass,
+    Name::TlsCaCertFile,
+    Name::TlsCaCertDir,
+];
+
+impl fmt::Debug for Config {
+    /// As `CONFIG GET *`, so without secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.get("*")).finish()
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            values: defaults(),
+            file: None,
+            notices: Vec::new(),
+            cluster_lines: Vec::new(),
+        }
+    }
+}
+
+impl Config {
+    /// Sets one directive from the words after its name, as a line of a file does.
+    ///
+    /// # Errors
+    /// Describes the invalid value. Nothing is changed then.
+    pub(super) fn assign(&mut self, index: DirectiveIndex, words: &[String]) -> Result<(), String> {
+        let directive = index.directive();
+        let current = &self.values[index.as_usize()];
+        let value = directive.parse(words, current)?;
+        match directive.effect {
+            Effect::Only(reason) if value != *current => {
+                return Err(format!(
+                    "only '{}' is supported: {reason}",
+                    current.format()
+                ));
+            }
+            Effect::Fixed(reason) if value != *current => {
+                let notice = format!("{} stays '{}': {reason}", directive.name, current.format());
+                self.add_notice(notice);
+                return Ok(());
+            }
+            Effect::Ignored(reason) if value != *current => {
+                self.add_notice(format!("{} has no effect: {reason}", directive.name));
+            }
+            Effect::Cluster => {
+                self.cluster_lines
+                    .retain(|(name, _)| name != directive.name);
+                let line = (directive.name.to_string(), value.format());
+                self.cluster_lines.push(line);
+                return Ok(());
+            }
+            _ if directive.id == Some(Name::Appendfsync) => {
+                self.set_appendfsync(&value);
+                return Ok(());
+            }
+            _ => {}
+        }
+        self.values[index.as_usize()] = value;
+        Ok(())
+    }
+
+    /// Records a notice for the startup log, unless it is a duplicate.
+    pub(super) fn add_notice(&mut self, notice: String) {
+        if !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// The cluster-wide settings given in the file and on the command line, formatted as by `CONFIG GET`. They take
+    /// effect only through the catalog: see [`Config::follow`].
+    pub fn lines_for_all(&self) -> &[(String, String)] {
+        &self.cluster_lines
+    }
+
+    /// Applies the catalog's values of the cluster-wide settings.
+    pub fn follow<'s>(&mut self, settings: impl Iterator<Item = (&'s str, String)>) {
+        for (name, text) in settings {
+            if let Some(index) = DirectiveIndex::find(name)
+                && let Ok(value) = index
+                    .directive()
+                    .parse(&[text], &self.values[index.as_usize()])
+            {
+                self.values[index.as_usize()] = value;
+            }
+        }
+    }
+
+    /// `appendfsync` is an alias of `durability` and stores no separate value.
+    fn set_appendfsync(&mut self, value: &Value) {
+        let current = self.durability();
+        let level = match value.format().as_str() {
+            // `all` already satisfies `always`.
+            "always" => current.max(Durability::High),
+            "everysec" => Durability::Medium,
+            _ => Durability::Low,
+        };
+        self.values[Name::Durability as usize] = Value::Durability(level);
+        if level < Durability::High {
+            // Redis' default file has such a line. Durability must not be lowered silently.
+            let notice = format!("appendfsync {} means durability {level}", value.format());
+            self.add_notice(notice);
+        }
+    }
+
+    /// Formats one directive's value as `CONFIG GET` does, but without redacting secrets.
+    pub fn show(&self, name: Name) -> String {
+        self.format_value(name.into())
+    }
+
+    fn format_value(&self, index: DirectiveIndex) -> String {
+        match index.directive().id {
+            Some(Name::Appendfsync) => self.durability().as_appendfsync().into(),
+            _ => self.values[index.as_usize()].format(),
+        }
+    }
+
+    /// A value for clients: empty if it is a secret, and URLs without their credentials.
+    fn format_redacted(&self, index: DirectiveIndex) -> String {
+        let name = index.directive().name;
+        match &self.values[index.as_usize()] {
+            _ if is_hidden(name) => String::new(),
+            Value::List(urls) if takes_urls(name) => {
+                Vec::from_iter(urls.iter().map(|url| redact(url))).join(" ")
+            }
+            Value::Text(url) if takes_urls(name) => redact(url).into_owned(),
+            _ => self.format_value(index),
+        }
+    }
+
+    /// Returns the names and values of the directives and aliases that match a case-insensitive glob pattern (`CONFIG
+    /// GET`). Secrets are returned as empty strings.
+    pub fn get(&self, pattern: &str) -> Vec<(String, String)> {
+        // A pattern that is too long matches nothing.
+        let pattern = glob::Pattern::new(pattern.as_bytes(), true);
+        let matches = |name| pattern.as_ref().is_ok_and(|one| one.matches_name(name));
+        let canonical = DirectiveIndex::all().map(|index| (index.directive().name, index));
+        let aliases = ALIASES
+            .iter()
+            .filter_map(|(old, _)| Some((*old, DirectiveIndex::find(old)?)));
+        canonical
+            .chain(aliases)
+            .filter(|(name, _)| matches(name))
+            .map(|(name, index)| (name.to_string(), self.format_redacted(index)))
+            .collect()
+    }
+
+    /// As [`Config::get`] for several patterns, each directive once.
+    pub fn get_any<'p>(
+        &self,
+        patterns: impl IntoIterator<Item = &'p str>,
+    ) -> Vec<(String, String)> {
+        let mut found: Vec<(String, String)> = Vec::new();
+        for pair in patterns.into_iter().flat_map(|pattern| self.get(pattern)) {
+            if !found.contains(&pair) {
+                found.push(pair);
+            }
+        }
+        found
+    }
+
+    /// Changes the running node's settings atomically (`CONFIG SET`). Immutable and ignored directives accept their
+    /// current value, because tools write back what they read.
+    ///
+    /// # Errors
+    /// Reports the first setting that is rejected. Nothing is changed then.
+    pub fn set(&mut self, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
+        let mut next = self.clone();
+        let mut seen: Vec<DirectiveIndex> = Vec::new();
+        let (mut cluster_wide, mut password) = (Vec::new(), None);
+        for &(name, text) in pairs {
+            let Some(index) = DirectiveIndex::find(name) else {
+                return Err(SetError::Unknown(name.into()));
+            };
+            let refused = |reason: String| SetError::Refused {
+                name: name.into(),
+                reason,
+            };
+            if seen.contains(&index) {
+                return Err(refused("duplicate parameter".into()));
+            }
+            seen.push(index);
+            let directive = index.directive();
+            let is_redacted = is_secret(directive.name.as_bytes());
+            let is_password = matches!(directive.effect, Effect::Users);
+            if is_redacted && !is_password && text == self.format_redacted(index) {
+                // The client wrote back the redacted value from `CONFIG GET`.
+                continue;
+            }
+            let words = if directive.takes_many() {
+                words::split(text).ok_or_else(|| refused("unbalanced quotes".into()))?
+            } else {
+                vec![text.to_string()]
+            };
+            let current = &next.values[index.as_usize()];
+            let value = directive.parse(&words, current).map_err(refused)?;
+            let is_new = value != *current;
+            match directive.effect {
+                Effect::Cluster => cluster_wide.push((directive.name.to_string(), value.format())),
+                Effect::Users => {
+                    password = Some(value.format());
+                    // `CONFIG REWRITE` must not write the previous password.
+                    next.values[index.as_usize()] = value;
+                }
+                Effect::Start if is_new => {
+                    return Err(refused("can't set immutable config".into()));
+                }
+                Effect::Fixed(reason) if is_new => {
+                    return Err(refused(format!(
+                        "it stays '{}': {reason}",
+                        current.format()
+                    )));
+                }
+                Effect::Ignored(reason) if is_new => {
+                    return Err(refused(format!("it has no effect: {reason}")));
+                }
+                _ => next.assign(index, &words).map_err(refused)?,
+            }
+        }
+        if let Some((name, _)) = cluster_wide.first()
+            && password.is_some()
+        {
+            // The password and cluster-wide settings cannot be changed in one atomic step.
+            return Err(SetError::Refused {
+                name: name.clone(),
+                reason: "requirepass must be set in a separate CONFIG SET".into(),
+            });
+        }
+        let changed = DIRECTIVES
+            .iter()
+            .filter(|directive| !matches!(directive.effect, Effect::Users))
+            .filter_map(|directive| directive.id)
+            .filter(|&name| {
+                let text = next.show(name);
+                let needs_reload = RELOAD_ON_SET.contains(&name) && seen.contains(&name.into());
+                (needs_reload && !text.is_empty()) || self.show(name) != text
+            })
+            .collect();
+        // Notices are logged only at startup.
+        next.notices.clone_from(&self.notices);
+        *self = next;
+        Ok(Changes {
+            local: changed,
+            cluster_wide,
+            password,
+        })
+    }
+
+    /// Notices for the startup log: one line for each setting that was accepted but is ignored or reinterpreted.
+    pub fn notices(&self) -> &[String] {
+        &self.notices
+    }
+
+    /// The path of the configuration file, if any.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Sets the `user` lines that [`Config::rewrite`] writes, each without the leading `user`. Does nothing if
+    /// `aclfile` is set.
+    pub fn set_users(&mut self, lines: Vec<String>) {
+        if self.acl_file().is_none() {
+            self.values[Name::User as usize] = Value::List(lines);
+        }
+    }
+
+    pub(super) fn set_value(&mut self, name: Name, value: Value) {
+        self.values[name as usize] = value;
+    }
+
+    pub(super) fn set_file(&mut self, file: PathBuf) {
+        self.file = Some(file);
+    }
+
+    pub(super) fn value(&self, name: Name) -> &Value {
+        &self.values[name as usize]
+    }
+}
+
+#[cfg(test)]
+#[path = "settings_tests.rs"]
+mod tests;

@@ -1,0 +1,427 @@
+//! Command-line parsing.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use crate::base::error::Fatal;
+use crate::base::slot::SlotRange;
+
+use super::file::{Reader, Rename};
+use super::help;
+use super::redact::redact_arguments;
+use super::settings::Config;
+use super::words;
+
+/// The product's version.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The action that the command line requests.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Startup {
+    /// Start a node.
+    Run(Config),
+    /// Force a new cluster from the data of a stopped node (`--cluster-recover`).
+    Recover { config: Config, recovery: Recovery },
+    /// Print this text and exit (`--help`, `--version`).
+    Print(String),
+}
+
+/// The flags after `--cluster-recover`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// `--yes`. Otherwise it is a dry run.
+    pub is_confirmed: bool,
+    /// `--as-group`: the lost group that this node replaces.
+    pub as_group: Option<u16>,
+    /// `--assume-down`: the groups that need not respond.
+    pub down: Vec<u16>,
+}
+
+/// The group ids in the value of a flag, separated by commas.
+fn group_ids(flag: &str, value: Option<&String>) -> Result<Vec<u16>, Fatal> {
+    let id = |id: &str| {
+        id.trim()
+            .parse()
+            .ok()
+            .filter(|id| SlotRange::ALL.contains(*id))
+    };
+    let ids: Option<Vec<u16>> = value.and_then(|value| value.split(',').map(id).collect());
+    let ids = ids.filter(|ids| ids.len() == 1 || flag != "--as-group");
+    ids.ok_or_else(|| {
+        Fatal::Setup(format!(
+            "command line: {flag} expects a group's id, which is its first slot"
+        ))
+    })
+}
+
+/// An option that prints information instead of starting a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Query {
+    Help,
+    Version,
+}
+
+impl Query {
+    /// Reads no file. `None` also if the arguments are invalid.
+    pub fn of(args: &[String]) -> Option<Query> {
+        CommandLine::read(args).ok()?.query
+    }
+}
+
+/// The parsed command line.
+#[derive(Debug, Default, PartialEq)]
+struct CommandLine {
+    file: Option<PathBuf>,
+    stdin: bool,
+    /// Name and values, in order.
+    options: Vec<(String, Vec<String>)>,
+    query: Option<Query>,
+    recovers: bool,
+    recovery: Recovery,
+}
+
+impl Config {
+    /// Parses the command line (without the program name), the file that it names and, for `-`, standard input.
+    ///
+    /// The syntax is `[file] [-] [--name value ..] ..`, by Redis' rules: the argument after `--name` is a value even if
+    /// it looks like an option, further values extend to the next `--`, and `-` means standard input only as the first
+    /// or last argument.
+    ///
+    /// `rename` implements `rename-command`.
+    ///
+    /// # Errors
+    /// Returns a [`Fatal`] that lists every error with its location: file and line, or the command line.
+    pub fn from_args_and_rename(args: &[String], rename: Rename) -> Result<Startup, Fatal> {
+        let startup = Self::from_args_and_stdin(args, rename, || {
+            let mut text = String::new();
+            std::io::stdin()
+                .read_to_string(&mut text)
+                .map(|_| text)
+                .map_err(|error| Fatal::io("reading the configuration from", "stdin", error))
+        });
+        startup.map_err(|error| match error {
+            Fatal::Setup(text) => Fatal::Setup(redact_arguments(&text, args)),
+            other => other,
+        })
+    }
+
+    /// Like [`Config::from_args_and_rename`], but rejects `rename-command`.
+    ///
+    /// # Errors
+    /// See [`Config::from_args_and_rename`].
+    pub fn from_args(args: &[String]) -> Result<Startup, Fatal> {
+        Self::from_args_and_rename(args, reject_rename)
+    }
+
+    /// Builds the settings of an embedded node from directive names and values in `CONFIG SET` syntax. The last value
+    /// for a name wins.
+    ///
+    /// # Errors
+    /// Returns a [`Fatal::Setup`] that lists every error.
+    pub fn from_pairs(pairs: &[(String, String)]) -> Result<Config, Fatal> {
+        const LOCATION: &str = "settings";
+        let mut reader = Reader::new(reject_rename);
+        for (name, text) in pairs {
+            reader.apply(name, std::slice::from_ref(text), LOCATION);
+        }
+        let config = reader.finish()?;
+        config.check_cluster().map_err(Fatal::Setup)?;
+        Ok(config)
+    }
+
+    fn from_args_and_stdin(
+        args: &[String],
+        rename: Rename,
+        stdin: impl FnOnce() -> Result<String, Fatal>,
+    ) -> Result<Startup, Fatal> {
+        let line = CommandLine::read(args)?;
+        match line.query {
+            Some(Query::Help) => return Ok(Startup::Print(help::text(""))),
+            Some(Query::Version) => return Ok(Startup::Print(help::version())),
+            None => {}
+        }
+        let mut reader = Reader::new(rename);
+        if let Some(file) = &line.file {
+            let path = absolute(file)?;
+            reader.read_file(&path, 0);
+            reader.config.set_file(path);
+        }
+        if line.stdin {
+            reader.read_text(stdin()?.as_bytes(), "stdin", 0);
+        }
+        for (name, values) in &line.options {
+            reader.apply(name, values, "command line");
+        }
+        let config = reader.finish()?;
+        config.check_cluster().map_err(Fatal::Setup)?;
+        Ok(match line.recovers {
+            false => Startup::Run(config),
+            true => Startup::Recover {
+                config,
+                recovery: line.recovery,
+            },
+        })
+    }
+}
+
+impl CommandLine {
+    fn read(args: &[String]) -> Result<CommandLine, Fatal> {
+        let mut line = CommandLine::default();
+        let mut at = 0;
+        if let Some(first) = args.first().filter(|arg| !arg.starts_with('-')) {
+            line.file = Some(PathBuf::from(first));
+            at = 1;
+        }
+        // Whether the last option still lacks its first value.
+        let mut pending = false;
+        while let Some(arg) = args.get(at) {
+            let last = at + 1 == args.len();
+            match arg.as_str() {
+                "-" if at == 0 || last => line.stdin = true,
+                "-h" | "--help" if !pending => line.query = Some(Query::Help),
+                "-v" | "--version" if !pending => line.query = Some(Query::Version),
+                // A one-time action, so it is a flag and not a directive.
+                "--cluster-recover" if !pending => line.recovers = true,
+                "--yes" if !pending && line.recovers => line.recovery.is_confirmed = true,
+                "--as-group" | "--assume-down" if !pending && line.recovers => {
+                    at += 1;
+                    let ids = group_ids(arg, args.get(at))?;
+                    match arg == "--as-group" {
+                        true => line.recovery.as_group = Some(ids[0]),
+                        false => line.recovery.down.extend(ids),
+                    }
+                }
+                option if option.starts_with("--") && !pending => {
+                    pending = line.option(&option[2..])?;
+                    let bare_save = pending && option.eq_ignore_ascii_case("--save");
+                    // As in Redis: `--save` alone means no snapshots.
+                    if bare_save && args.get(at + 1).is_none_or(|next| next.starts_with("--")) {
+                        line.value("");
+                        pending = false;
+                    }
+                }
+                value if line.options.is_empty() => {
+                    return Err(Fatal::Setup(format!(
+                        "command line: unexpected '{value}' before the first --option; the configuration file \
+                         must come first"
+                    )));
+                }
+                value => {
+                    line.value(value);
+                    pending = false;
+                }
+            }
+            at += 1;
+        }
+        Ok(line)
+    }
+
+    /// Parses `name` or `name value ..`. Returns whether a value is still expected.
+    fn option(&mut self, text: &str) -> Result<bool, Fatal> {
+        let words = words::split(text).filter(|words| !words.is_empty());
+        let Some(words) = words else {
+            // Report only the name: the rest may hold a secret.
+            let name = text
+                .split([' ', '\t', '=', '"', '\''])
+                .next()
+                .unwrap_or_default();
+            let reason = format!("command line: '--{name}' is not a directive");
+            return Err(Fatal::Setup(reason));
+        };
+        self.options.push((words[0].clone(), words[1..].to_vec()));
+        Ok(words.len() == 1)
+    }
+
+    fn value(&mut self, word: &str) {
+        if let Some((_, values)) = self.options.last_mut() {
+            values.push(word.into());
+        }
+    }
+}
+
+/// The [`Rename`] hook for callers other than the server binary.
+fn reject_rename(_: &str, _: &str) -> Result<(), String> {
+    Err("rename-command is supported only by the server binary".into())
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, Fatal> {
+    std::path::absolute(path)
+        .map_err(|error| Fatal::io("finding the configuration file", path, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::config::Durability;
+
+    fn args(line: &str) -> Vec<String> {
+        words::split(line).unwrap()
+    }
+
+    fn run(line: &str) -> Result<Config, String> {
+        let stdin = || Ok("timeout 3\nport 4\n".to_string());
+        match Config::from_args_and_stdin(&args(line), reject_rename, stdin) {
+            Ok(Startup::Run(config)) => Ok(config),
+            Ok(Startup::Recover { recovery, .. }) => Err(format!(
+                "recover {} {:?} {:?}",
+                recovery.is_confirmed, recovery.as_group, recovery.down
+            )),
+            Ok(Startup::Print(text)) => Err(text),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    #[test]
+    fn cluster_recover_flags_are_parsed() {
+        let refused = |line: &str| run(line).unwrap_err();
+        assert_eq!(
+            refused("--port 1 --cluster-recover"),
+            "recover false None []"
+        );
+        assert_eq!(
+            refused("--cluster-recover --yes --port 1"),
+            "recover true None []"
+        );
+        let line = "--cluster-recover --as-group 0 --assume-down 5,7 --assume-down 9 --port 1";
+        assert_eq!(refused(line), "recover false Some(0) [5, 7, 9]");
+        for flag in [
+            "--as-group",
+            "--as-group 1,2",
+            "--as-group 16384",
+            "--assume-down a:1",
+        ] {
+            assert!(refused(&format!("--cluster-recover {flag}")).contains("expects a group's id"));
+        }
+        assert!(refused("--yes").contains("unknown directive 'yes'"));
+        let config = run("--dir --cluster-recover").unwrap();
+        assert_eq!(config.dir(), Path::new("--cluster-recover"));
+    }
+
+    #[test]
+    fn options_are_read_as_redis_reads_them() {
+        let read = |line: &str| CommandLine::read(&args(line)).unwrap();
+        let option = |name: &str, values: &[&str]| {
+            (
+                name.to_string(),
+                values.iter().map(|v| v.to_string()).collect::<Vec<_>>(),
+            )
+        };
+        for (line, file, stdin, options) in [
+            ("", None, false, vec![]),
+            ("--port 7000", None, false, vec![option("port", &["7000"])]),
+            (
+                "a.conf --port 7000",
+                Some("a.conf"),
+                false,
+                vec![option("port", &["7000"])],
+            ),
+            (
+                "'--port 7000' --hz 5",
+                None,
+                false,
+                vec![option("port", &["7000"]), option("hz", &["5"])],
+            ),
+            (
+                "--bind a b c --port 1",
+                None,
+                false,
+                vec![option("bind", &["a", "b", "c"]), option("port", &["1"])],
+            ),
+            (
+                "--dir --odd --port 1",
+                None,
+                false,
+                vec![option("dir", &["--odd"]), option("port", &["1"])],
+            ),
+            (
+                "--save --port 1",
+                None,
+                false,
+                vec![option("save", &[""]), option("port", &["1"])],
+            ),
+            ("--save", None, false, vec![option("save", &[""])]),
+            (
+                "--save 900 1",
+                None,
+                false,
+                vec![option("save", &["900", "1"])],
+            ),
+            ("- --port 1", None, true, vec![option("port", &["1"])]),
+            ("--port 1 -", None, true, vec![option("port", &["1"])]),
+        ] {
+            let expected = CommandLine {
+                file: file.map(PathBuf::from),
+                stdin,
+                options,
+                ..CommandLine::default()
+            };
+            assert_eq!(read(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_command_line_overrides_stdin() {
+        let config = run("- --port 5 --durability low").unwrap();
+        assert_eq!((config.port(), config.durability()), (5, Durability::Low));
+        assert_eq!(config.timeout().unwrap().as_secs(), 3);
+        assert_eq!(run("--port 9 -").unwrap().port(), 9);
+        assert_eq!(run("").unwrap(), Config::default());
+    }
+
+    #[test]
+    fn pairs_are_read_as_config_set_reads_them() {
+        let read = |pairs: &[(&str, &str)]| {
+            let to_owned = |(name, text): &(&str, &str)| (name.to_string(), text.to_string());
+            let pairs: Vec<(String, String)> = pairs.iter().map(to_owned).collect();
+            Config::from_pairs(&pairs).map_err(|error| error.to_string())
+        };
+        let config = read(&[
+            ("dir", "/a b"),
+            ("cores", "2"),
+            ("cores", "3"),
+            ("consistency", "bounded 10"),
+            ("cluster-peers", "a:1 b:2"),
+        ])
+        .unwrap();
+        assert_eq!(config.dir(), Path::new("/a b"));
+        assert_eq!((config.cores(), config.cluster_peers().len()), (Some(3), 2));
+        assert_eq!(
+            config.consistency(),
+            crate::base::config::Consistency::Bounded(10)
+        );
+        for (pairs, expected) in [
+            (
+                ("prot", "1"),
+                "settings: unknown directive 'prot'; did you mean 'port'?",
+            ),
+            (("bind", "'a"), "settings: 'bind': unbalanced quotes"),
+            (("expect", "3"), "expect requires cluster-peers or discover"),
+        ] {
+            assert_eq!(read(&[pairs]).unwrap_err(), expected);
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_reported() {
+        for (line, expected) in [
+            (
+                "--prot 1",
+                "command line: unknown directive 'prot'; did you mean 'port'?",
+            ),
+            ("--port", "command line: 'port': wrong number of arguments"),
+            ("--", "command line: '--' is not a directive"),
+            (
+                "-x",
+                "command line: unexpected '-x' before the first --option; the configuration file must come first",
+            ),
+            (
+                "/no/such/file.conf",
+                "reading the configuration file /no/such/file.conf: No such file or directory (os error 2)",
+            ),
+        ] {
+            assert_eq!(run(line).unwrap_err(), expected, "{line}");
+        }
+        assert!(run("--help").unwrap_err().contains("--durability"));
+        assert!(run("-v").unwrap_err().contains(VERSION));
+    }
+}

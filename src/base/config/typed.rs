@@ -1,0 +1,481 @@
+//! Typed access to the settings.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::base::limits::{BACKLOG_BLOCK_BYTES, DescriptorBudget};
+
+use super::keyspace_events::KeyspaceEvents;
+use super::level::{Consistency, Durability};
+use super::output_limit::OutputLimits;
+use super::settings::Config;
+use super::table::Name;
+use super::value::{Value, parse_core_list};
+
+/// Where the Raft tasks run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RaftCore {
+    /// On a dedicated core if there are three or more cores.
+    Auto,
+    /// On the executor of shard 0.
+    Shared,
+    /// On a dedicated core.
+    Dedicated,
+}
+
+/// The storage backend of the Raft log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogBackend {
+    Segment,
+    Fjall,
+}
+
+/// Log verbosity, from most to least verbose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogLevel {
+    Debug,
+    Verbose,
+    Notice,
+    Warning,
+    Nothing,
+}
+
+/// The schedule of a node's automatic backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupPlan {
+    /// A directory, or an S3 bucket and prefix.
+    pub destination: String,
+    pub interval_s: u64,
+    /// Number of backups to retain; 0 retains all.
+    pub keep: usize,
+}
+
+/// The unparsed TLS settings for clients. An empty string means unset.
+pub struct ClientTls<'c> {
+    pub certificate: &'c str,
+    pub key: &'c str,
+    pub key_password: Option<&'c str>,
+    pub ca_file: &'c str,
+    pub ca_dir: &'c str,
+    /// `yes`, `no` or `optional`.
+    pub auth_clients: &'c str,
+    pub protocols: &'c str,
+    pub ciphers: &'c str,
+    pub cipher_suites: &'c str,
+    pub session_caching: bool,
+}
+
+impl Config {
+    pub(super) fn int(&self, name: Name) -> i64 {
+        match self.value(name) {
+            Value::Int(value) => *value,
+            other => unreachable!("{name} is {other:?}"),
+        }
+    }
+
+    fn text(&self, name: Name) -> &str {
+        match self.value(name) {
+            Value::Text(text) => text,
+            Value::Word(word) => word,
+            other => unreachable!("{name} is {other:?}"),
+        }
+    }
+
+    fn seconds(&self, name: Name) -> Option<Duration> {
+        let seconds = self.int(name) as u64;
+        (seconds != 0).then(|| Duration::from_secs(seconds))
+    }
+
+    pub fn port(&self) -> u16 {
+        self.int(Name::Port) as u16
+    }
+
+    /// Addresses to listen on, `*` and a leading `-` as in Redis.
+    pub fn bind(&self) -> &[String] {
+        match self.value(Name::Bind) {
+            Value::List(items) => items,
+            other => unreachable!("bind is {other:?}"),
+        }
+    }
+
+    /// The TLS port for clients; 0 if disabled.
+    pub fn tls_port(&self) -> u16 {
+        self.int(Name::TlsPort) as u16
+    }
+
+    /// The HTTP port; 0 if disabled.
+    pub fn http_port(&self) -> u16 {
+        self.int(Name::HttpPort) as u16
+    }
+
+    /// Addresses of the HTTP listener, in the syntax of [`Config::bind`].
+    pub fn http_bind(&self) -> &[String] {
+        match self.value(Name::HttpBind) {
+            Value::List(items) => items,
+            other => unreachable!("http-bind is {other:?}"),
+        }
+    }
+
+    /// Whether the HTTP port serves HTTPS.
+    pub fn http_tls(&self) -> bool {
+        matches!(self.value(Name::HttpTls), Value::Flag(true))
+    }
+
+    /// The port advertised to clients: [`Config::port`], or the TLS port if that is 0.
+    pub fn client_port(&self) -> u16 {
+        match self.port() {
+            0 => self.tls_port(),
+            port => port,
+        }
+    }
+
+    /// The passphrase of `tls-key-file`.
+    pub fn key_password(&self) -> Option<&str> {
+        Some(self.text(Name::TlsKeyFilePass)).filter(|text| !text.is_empty())
+    }
+
+    /// Size of the change feed; 0 if disabled. A witness has no data, and so no feed.
+    pub fn change_feed_bytes(&self) -> u64 {
+        match self.is_witness() {
+            true => 0,
+            false => self.int(Name::ChangeFeedSize) as u64,
+        }
+    }
+
+    /// The backup schedule; `None` if backups are disabled.
+    pub fn backup_plan(&self) -> Option<BackupPlan> {
+        let destination = self.text(Name::BackupDir);
+        (!destination.is_empty()).then(|| BackupPlan {
+            destination: destination.into(),
+            interval_s: self.int(Name::BackupEvery) as u64,
+            keep: self.int(Name::BackupKeep) as usize,
+        })
+    }
+
+    /// The user and password for the `REPLICAOF` source.
+    pub fn source_login(&self) -> (Option<&str>, Option<&str>) {
+        let given = |name| Some(self.text(name)).filter(|text| !text.is_empty());
+        (given(Name::Masteruser), given(Name::Masterauth))
+    }
+
+    /// Whether the connection to the `REPLICAOF` source uses TLS.
+    pub fn source_encrypts(&self) -> bool {
+        matches!(self.value(Name::TlsReplication), Value::Flag(true))
+    }
+
+    pub fn client_tls(&self) -> ClientTls<'_> {
+        ClientTls {
+            certificate: self.text(Name::TlsCertFile),
+            key: self.text(Name::TlsKeyFile),
+            key_password: self.key_password(),
+            ca_file: self.text(Name::TlsCaCertFile),
+            ca_dir: self.text(Name::TlsCaCertDir),
+            auth_clients: self.text(Name::TlsAuthClients),
+            protocols: self.text(Name::TlsProtocols),
+            ciphers: self.text(Name::TlsCiphers),
+            cipher_suites: self.text(Name::TlsCiphersuites),
+            session_caching: matches!(self.value(Name::TlsSessionCaching), Value::Flag(true)),
+        }
+    }
+
+    /// The path and permissions of the Unix socket for clients, if configured.
+    pub fn unix_socket(&self) -> Option<(&str, Option<u32>)> {
+        let permissions = u32::from_str_radix(self.text(Name::Unixsocketperm), 8);
+        let permissions = permissions.ok().filter(|permissions| *permissions != 0);
+        Some((self.text(Name::Unixsocket), permissions)).filter(|(path, _)| !path.is_empty())
+    }
+
+    /// The group that owns the Unix socket.
+    pub fn unix_socket_group(&self) -> Option<&str> {
+        Some(self.text(Name::Unixsocketgroup)).filter(|group| !group.is_empty())
+    }
+
+    /// Whether a client may use `DEBUG`.
+    pub fn allows_debug(&self, is_local: bool) -> bool {
+        match self.text(Name::EnableDebugCommand) {
+            "local" => is_local,
+            word => word == "yes",
+        }
+    }
+
+    pub fn protected_mode(&self) -> bool {
+        matches!(self.value(Name::ProtectedMode), Value::Flag(true))
+    }
+
+    /// The default user's password from `requirepass`.
+    pub fn password(&self) -> Option<&[u8]> {
+        let password = match self.value(Name::Requirepass) {
+            Value::Bytes(bytes) => bytes,
+            _ => self.text(Name::Requirepass).as_bytes(),
+        };
+        Some(password).filter(|bytes| !bytes.is_empty())
+    }
+
+    /// The path of the ACL file.
+    pub fn acl_file(&self) -> Option<&str> {
+        Some(self.text(Name::Aclfile)).filter(|path| !path.is_empty())
+    }
+
+    /// The arguments of each `user` directive, quoted and joined into one line.
+    pub fn user_lines(&self) -> &[String] {
+        match self.value(Name::User) {
+            Value::List(lines) => lines,
+            other => unreachable!("user is {other:?}"),
+        }
+    }
+
+    /// Whether a new user may use every channel.
+    pub fn all_channels(&self) -> bool {
+        self.text(Name::AclPubsubDefault) == "allchannels"
+    }
+
+    /// Maximum number of `ACL LOG` entries per core.
+    pub fn acl_log_len_max(&self) -> usize {
+        self.int(Name::AcllogMaxLen) as usize
+    }
+
+    pub fn resets_default_user(&self) -> bool {
+        matches!(self.value(Name::ResetDefaultUser), Value::Flag(true))
+    }
+
+    pub fn tcp_backlog(&self) -> u32 {
+        self.int(Name::TcpBacklog) as u32
+    }
+
+    /// The TCP keepalive interval.
+    pub fn tcp_keepalive(&self) -> Option<Duration> {
+        self.seconds(Name::TcpKeepalive)
+    }
+
+    /// Idle time after which a client is closed.
+    pub fn timeout(&self) -> Option<Duration> {
+        self.seconds(Name::Timeout)
+    }
+
+    pub fn clients_max(&self) -> usize {
+        self.int(Name::Maxclients) as usize
+    }
+
+    /// The largest `maxclients` that `budget` allows on `cores` cores. `None` without a listener for clients.
+    pub fn clients_fitting(&self, budget: DescriptorBudget, cores: usize) -> Option<usize> {
+        let listens = self.port() != 0 || self.tls_port() != 0 || self.unix_socket().is_some();
+        listens.then(|| budget.clients(cores, self.descriptor_shares(budget)))
+    }
+
+    /// Descriptors that HTTP connections and TLS handshakes may take.
+    pub fn descriptor_shares(&self, budget: DescriptorBudget) -> usize {
+        usize::from(self.http_port() != 0) * budget.http_descriptors()
+            + usize::from(self.tls_port() != 0) * budget.tls_handshakes()
+    }
+
+    /// Size of the replication backlog for Redis replicas.
+    pub fn backlog_bytes(&self) -> u64 {
+        (self.int(Name::ReplBacklogSize) as u64).max(BACKLOG_BLOCK_BYTES as u64)
+    }
+
+    /// How long the backlog is kept after the last replica disconnects. `None` means forever.
+    pub fn backlog_ttl_ms(&self) -> Option<u64> {
+        let seconds = self.int(Name::ReplBacklogTtl) as u64;
+        (seconds > 0).then_some(seconds.min(i64::MAX as u64 / 1000) * 1000)
+    }
+
+    pub fn output_limits(&self) -> OutputLimits {
+        match self.value(Name::ClientOutputBufferLimit) {
+            Value::OutputLimits(limits) => *limits,
+            other => unreachable!("client-output-buffer-limit is {other:?}"),
+        }
+    }
+
+    /// The enabled classes of keyspace notifications.
+    pub fn keyspace_events(&self) -> KeyspaceEvents {
+        match self.value(Name::NotifyKeyspaceEvents) {
+            Value::KeyspaceEvents(events) => *events,
+            other => unreachable!("notify-keyspace-events is {other:?}"),
+        }
+    }
+
+    /// Whether this node's own configuration lists `db` in `eventual-databases`. The catalog overrides it.
+    pub fn lists_eventual(&self, db: u8) -> bool {
+        let lines = self.lines_for_all().iter();
+        let lines = lines.filter(|(name, _)| name == "eventual-databases");
+        let mut numbers = lines.flat_map(|(_, text)| text.split_whitespace());
+        numbers.any(|number| number.parse() == Ok(db))
+    }
+
+    /// The replication interval of eventual databases.
+    pub fn eventual_sync_ms(&self) -> u64 {
+        self.int(Name::EventualSyncMs) as u64
+    }
+
+    /// Maximum number of keys tracked for client-side caching; 0 means no limit.
+    pub fn tracked_keys_max(&self) -> usize {
+        self.int(Name::TrackingTableMaxKeys) as usize
+    }
+
+    /// The master name under which Sentinel clients look up the leader.
+    pub fn sentinel_master_name(&self) -> &str {
+        self.text(Name::SentinelMasterName)
+    }
+
+    pub fn query_bytes_max(&self) -> usize {
+        self.int(Name::ClientQueryBufferLimit) as usize
+    }
+
+    /// `maxmemory-clients` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
+    pub fn clients_bytes_max(&self, memory_bytes: u64) -> usize {
+        match self.value(Name::MaxmemoryClients) {
+            Value::Percent(share) => (memory_bytes / 100 * u64::from(*share)) as usize,
+            _ => self.int(Name::MaxmemoryClients) as usize,
+        }
+    }
+
+    /// This node's `maxmemory` in bytes; a percentage refers to `memory_bytes`. 0 means no limit.
+    pub fn memory_bytes_max(&self, memory_bytes: u64) -> u64 {
+        match self.value(Name::Maxmemory) {
+            Value::Percent(share) => memory_bytes / 100 * u64::from(*share),
+            _ => self.int(Name::Maxmemory) as u64,
+        }
+    }
+
+    /// The number of cores: `cores`, or else the length of `core-list`. `None` means one per available CPU, but only
+    /// one on two CPUs.
+    pub fn cores(&self) -> Option<usize> {
+        match (self.int(Name::Cores), self.core_list().len()) {
+            (0, 0) => None,
+            (0, listed) => Some(listed.min(crate::base::limits::CORES_MAX)),
+            (cores, _) => Some(cores as usize),
+        }
+    }
+
+    /// CPUs to pin to, in order; empty when none were named.
+    pub fn core_list(&self) -> Vec<usize> {
+        parse_core_list(self.text(Name::CoreList)).unwrap_or_default()
+    }
+
+    pub fn raft_core(&self) -> RaftCore {
+        match self.text(Name::RaftCore) {
+            "shared" => RaftCore::Shared,
+            "dedicated" => RaftCore::Dedicated,
+            _ => RaftCore::Auto,
+        }
+    }
+
+    /// `auto`, `uring` or `epoll`.
+    pub fn io_backend(&self) -> &str {
+        self.text(Name::IoBackend)
+    }
+
+    /// How long a core under load busy-polls before it sleeps.
+    pub fn spin(&self) -> Duration {
+        Duration::from_micros(self.int(Name::SpinUs) as u64)
+    }
+
+    pub fn durability(&self) -> Durability {
+        match self.value(Name::Durability) {
+            Value::Durability(level) => *level,
+            other => unreachable!("durability is {other:?}"),
+        }
+    }
+
+    pub fn consistency(&self) -> Consistency {
+        match self.value(Name::Consistency) {
+            Value::Consistency(level) => *level,
+            other => unreachable!("consistency is {other:?}"),
+        }
+    }
+
+    /// The threshold of the latency monitor; `None` if disabled.
+    pub fn latency_ms_min(&self) -> Option<u64> {
+        let ms_min = self.int(Name::LatencyMonitorThreshold) as u64;
+        (ms_min > 0).then_some(ms_min)
+    }
+
+    /// The data directory as configured, which may be relative.
+    pub fn dir(&self) -> &Path {
+        Path::new(self.text(Name::Dir))
+    }
+
+    pub fn log_backend(&self) -> LogBackend {
+        match self.text(Name::LogBackend) {
+            "fjall" => LogBackend::Fjall,
+            _ => LogBackend::Segment,
+        }
+    }
+
+    pub fn log_segment_bytes(&self) -> u64 {
+        self.int(Name::LogSegmentSize) as u64
+    }
+
+    /// The log size that triggers a checkpoint.
+    pub fn checkpoint_log_bytes(&self) -> u64 {
+        self.int(Name::CheckpointLogSize) as u64
+    }
+
+    /// The longest pause of a shard for checkpoint work.
+    pub fn checkpoint_slice(&self) -> Duration {
+        Duration::from_micros(self.int(Name::CheckpointSliceUs) as u64)
+    }
+
+    /// The rate limit for sending a checkpoint to a peer; 0 means no limit.
+    pub fn checkpoint_send_bytes_per_second(&self) -> u64 {
+        self.int(Name::CheckpointSendRate) as u64
+    }
+
+    pub fn log_level(&self) -> LogLevel {
+        match self.text(Name::Loglevel) {
+            "debug" => LogLevel::Debug,
+            "verbose" => LogLevel::Verbose,
+            "warning" => LogLevel::Warning,
+            "nothing" => LogLevel::Nothing,
+            _ => LogLevel::Notice,
+        }
+    }
+
+    /// The log file; `None` means standard error.
+    pub fn log_file(&self) -> Option<&Path> {
+        Some(self.text(Name::Logfile))
+            .filter(|path| !path.is_empty())
+            .map(Path::new)
+    }
+
+    /// Whether to run in the background. As in Redis, a supervised process never does.
+    pub fn daemonize(&self) -> bool {
+        matches!(self.value(Name::Daemonize), Value::Flag(true)) && !self.supervised()
+    }
+
+    /// The path of the PID file, if configured.
+    pub fn pid_file(&self) -> Option<&Path> {
+        Some(self.text(Name::Pidfile))
+            .filter(|path| !path.is_empty())
+            .map(Path::new)
+    }
+
+    /// Whether to notify systemd of startup and shutdown.
+    pub fn supervised(&self) -> bool {
+        match self.text(Name::Supervised) {
+            "systemd" => true,
+            "auto" => std::env::var_os("NOTIFY_SOCKET").is_some(),
+            _ => false,
+        }
+    }
+
+    /// The slow log threshold; `None` if the slow log is disabled.
+    pub fn slowlog_us_min(&self) -> Option<u64> {
+        u64::try_from(self.int(Name::SlowlogLogSlowerThan)).ok()
+    }
+
+    /// The maximum number of arguments in a slow log entry, and the maximum size of each.
+    pub fn slowlog_entry_max(&self) -> (usize, usize) {
+        let arguments = self.int(Name::SlowlogEntryMaxArgc) as usize;
+        (arguments, self.int(Name::SlowlogEntryMaxStringLen) as usize)
+    }
+
+    /// After how many ms a script is logged as slow; 0: never.
+    pub fn slow_script_ms(&self) -> u64 {
+        self.int(Name::BusyReplyThreshold) as u64
+    }
+
+    pub fn slowlog_len_max(&self) -> usize {
+        self.int(Name::SlowlogMaxLen) as usize
+    }
+}

@@ -1,0 +1,312 @@
+//! Parsing and formatting of directive values.
+
+use super::cluster::read_addresses;
+use super::directive::{Directive, Kind};
+use super::keyspace_events::KeyspaceEvents;
+use super::level::{Consistency, Durability};
+use super::output_limit::OutputLimits;
+use super::words;
+use crate::base::limits::DATABASES;
+
+/// The value of one setting.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Value {
+    /// An integer, or a size in bytes.
+    Int(i64),
+    Flag(bool),
+    /// A percentage of the available memory.
+    Percent(u8),
+    /// One of the directive's keywords.
+    Word(&'static str),
+    Text(String),
+    /// A password that is not UTF-8.
+    Bytes(Vec<u8>),
+    List(Vec<String>),
+    Durability(Durability),
+    Consistency(Consistency),
+    OutputLimits(OutputLimits),
+    KeyspaceEvents(KeyspaceEvents),
+}
+
+impl Value {
+    /// Formats the value as `CONFIG GET` does.
+    pub fn format(&self) -> String {
+        match self {
+            Value::Int(value) => value.to_string(),
+            Value::Flag(value) => yes_no(*value).into(),
+            Value::Percent(share) => format!("{share}%"),
+            Value::Word(word) => (*word).into(),
+            Value::Text(text) => text.clone(),
+            Value::Bytes(bytes) => words::to_text(bytes),
+            Value::List(items) => items.join(" "),
+            Value::Durability(level) => level.to_string(),
+            Value::Consistency(level) => level.to_string(),
+            Value::OutputLimits(limits) => limits.to_string(),
+            Value::KeyspaceEvents(events) => events.to_string(),
+        }
+    }
+
+    /// The arguments of each line that sets this value in a file. Most values need one line.
+    pub fn lines(&self, kind: Kind) -> Vec<String> {
+        match self {
+            Value::Int(bytes) if matches!(kind, Kind::Memory { .. } | Kind::MemoryShare) => {
+                vec![format_memory(*bytes as u64)]
+            }
+            Value::Text(text) => vec![words::quote(text)],
+            Value::Bytes(bytes) => vec![words::quote(bytes)],
+            Value::KeyspaceEvents(events) => vec![words::quote(events.to_string())],
+            Value::List(lines) if matches!(kind, Kind::Lines) => lines.clone(),
+            Value::List(items) if items.is_empty() => vec!["\"\"".into()],
+            // A single word is split once more when it is read.
+            Value::List(items) if items.len() == 1 => vec![words::quote(words::quote(&items[0]))],
+            Value::List(items) => {
+                let quoted: Vec<String> = items.iter().map(words::quote).collect();
+                vec![quoted.join(" ")]
+            }
+            Value::OutputLimits(limits) => limits.lines(),
+            other => vec![other.format()],
+        }
+    }
+}
+
+fn yes_no(yes: bool) -> &'static str {
+    if yes { "yes" } else { "no" }
+}
+
+impl Directive {
+    /// Parses the words after the directive's name. Cumulative directives extend `current`.
+    ///
+    /// # Errors
+    /// Describes the invalid value, with Redis' message if there is one.
+    pub(super) fn parse(&self, words: &[String], current: &Value) -> Result<Value, String> {
+        match (self.kind, words) {
+            (Kind::List, words) => Ok(Value::List(
+                words
+                    .iter()
+                    .filter(|word| !word.is_empty())
+                    .cloned()
+                    .collect(),
+            )),
+            (Kind::Lines, line) => {
+                let mut lines = match current {
+                    Value::List(lines) => lines.clone(),
+                    _ => Vec::new(),
+                };
+                let line = line.iter().filter(|word| !word.is_empty());
+                let line: Vec<String> = line.map(words::quote).collect();
+                lines.extend((!line.is_empty()).then(|| line.join(" ")));
+                Ok(Value::List(lines))
+            }
+            (Kind::Addresses(count_max), words) => {
+                let addresses = read_addresses(words)?;
+                match addresses.len() <= count_max {
+                    true => Ok(Value::List(addresses)),
+                    false if count_max == 1 => Err("only one address is allowed".into()),
+                    false => Err(format!("more than {count_max} addresses")),
+                }
+            }
+            (Kind::Databases, words) => parse_databases(words),
+            (Kind::SavePoints, words) => parse_save_points(words),
+            (Kind::OutputLimits, words) => match current {
+                Value::OutputLimits(limits) => limits.with(words).map(Value::OutputLimits),
+                other => Ok(other.clone()),
+            },
+            (Kind::Consistency, words) => Consistency::parse(words)
+                .map(Value::Consistency)
+                .ok_or_else(|| choices_error(&Consistency::NAMES)),
+            (kind, [word]) => parse_word(kind, word),
+            _ => Err("wrong number of arguments".into()),
+        }
+    }
+}
+
+/// Parses database numbers, then sorts and deduplicates them.
+fn parse_databases(words: &[String]) -> Result<Value, String> {
+    let words = words.iter().flat_map(|word| word.split([' ', ',']));
+    let mut numbers = Vec::new();
+    for word in words.filter(|word| !word.is_empty()) {
+        match word.parse::<usize>() {
+            Ok(number) if number < DATABASES => numbers.push(number),
+            _ => {
+                return Err(format!(
+                    "argument must be databases from 0 to {}",
+                    DATABASES - 1
+                ));
+            }
+        }
+    }
+    numbers.sort_unstable();
+    numbers.dedup();
+    let numbers = numbers.iter().map(ToString::to_string);
+    Ok(Value::List(numbers.collect()))
+}
+
+fn parse_word(kind: Kind, word: &str) -> Result<Value, String> {
+    match kind {
+        Kind::Int { min, max } => {
+            let value = word
+                .parse()
+                .map_err(|_| "argument couldn't be parsed into an integer")?;
+            check_range(value, min, max)
+        }
+        Kind::Memory { min, max } => {
+            let bytes = parse_memory(word)
+                .and_then(|bytes| i64::try_from(bytes).ok())
+                .ok_or("argument must be a memory value")?;
+            check_range(bytes, min, max)
+        }
+        Kind::MemoryShare => match word.strip_suffix('%') {
+            None => parse_word(
+                Kind::Memory {
+                    min: 0,
+                    max: i64::MAX,
+                },
+                word,
+            ),
+            Some(share) => match share.parse() {
+                Ok(share @ 0..=100) => Ok(Value::Percent(share)),
+                _ => Err("argument must be a memory or percent value".into()),
+            },
+        },
+        Kind::Flag => match word.to_ascii_lowercase().as_str() {
+            "yes" => Ok(Value::Flag(true)),
+            "no" => Ok(Value::Flag(false)),
+            _ => Err("argument must be 'yes' or 'no'".into()),
+        },
+        Kind::Word(choices) => choices
+            .iter()
+            .find(|choice| choice.eq_ignore_ascii_case(word))
+            .map(|choice| Value::Word(choice))
+            .ok_or_else(|| choices_error(choices)),
+        Kind::Durability => Durability::parse(word)
+            .map(Value::Durability)
+            .ok_or_else(|| choices_error(&Durability::NAMES)),
+        Kind::KeyspaceEvents => word.parse().map(Value::KeyspaceEvents),
+        Kind::CoreList => match parse_core_list(word) {
+            Some(_) => Ok(Value::Text(word.into())),
+            None => Err("argument must be a list of CPUs, such as 0-3,8".into()),
+        },
+        Kind::Permissions => match u32::from_str_radix(word, 8) {
+            Ok(0..=0o777) => Ok(Value::Text(word.into())),
+            _ => Err("argument must be an octal value between 0 and 777".into()),
+        },
+        _ => Ok(Value::Text(word.into())),
+    }
+}
+
+fn check_range(value: i64, min: i64, max: i64) -> Result<Value, String> {
+    if (min..=max).contains(&value) {
+        Ok(Value::Int(value))
+    } else {
+        Err(format!(
+            "argument must be between {min} and {max} inclusive"
+        ))
+    }
+}
+
+fn choices_error(choices: &[&str]) -> String {
+    format!(
+        "argument(s) must be one of the following: {}",
+        choices.join(", ")
+    )
+}
+
+/// Validates the `seconds changes` pairs of `save`.
+fn parse_save_points(words: &[String]) -> Result<Value, String> {
+    let words: Vec<&String> = words.iter().filter(|word| !word.is_empty()).collect();
+    let valid = words
+        .chunks(2)
+        .all(|pair| pair.len() == 2 && pair.iter().all(|word| word.parse::<u32>().is_ok()));
+    if valid {
+        let words: Vec<&str> = words.iter().map(|word| word.as_str()).collect();
+        Ok(Value::Text(words.join(" ")))
+    } else {
+        Err("Invalid save parameters".into())
+    }
+}
+
+/// Parses a size with a case-insensitive unit: none or `b`, `k` `m` `g` (decimal), `kb` `mb` `gb` (binary). Returns
+/// `None` if it is invalid or overflows.
+pub fn parse_memory(word: &str) -> Option<u64> {
+    let digits = word.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = word.split_at(digits);
+    let factor: u64 = match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+/// Formats a size in the largest binary unit that divides it.
+pub(super) fn format_memory(bytes: u64) -> String {
+    for (shift, unit) in [(30, "gb"), (20, "mb"), (10, "kb")] {
+        if bytes != 0 && bytes.trailing_zeros() >= shift {
+            return format!("{}{unit}", bytes >> shift);
+        }
+    }
+    bytes.to_string()
+}
+
+/// CPU numbers from `0-3,8`, in the order given. `None` when it is not such a list, names a CPU
+/// twice, or goes beyond 1023 (the kernel's affinity mask).
+pub(super) fn parse_core_list(text: &str) -> Option<Vec<usize>> {
+    let mut cores = Vec::new();
+    for range in text.split(',').filter(|range| !range.is_empty()) {
+        let (low, high) = range.split_once('-').unwrap_or((range, range));
+        let (low, high) = (low.trim().parse().ok()?, high.trim().parse().ok()?);
+        if low > high || high > 1023usize {
+            return None;
+        }
+        for core in low..=high {
+            if cores.contains(&core) {
+                return None;
+            }
+            cores.push(core);
+        }
+    }
+    Some(cores)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_units_parse_and_round_trip() {
+        for (text, bytes) in [
+            ("0", Some(0)),
+            ("100b", Some(100)),
+            ("1k", Some(1000)),
+            ("1KB", Some(1024)),
+            ("64mb", Some(64 << 20)),
+            ("1G", Some(1_000_000_000)),
+            ("2gb", Some(2 << 30)),
+            ("-1", None),
+            ("1x", None),
+            ("mb", None),
+            ("", None),
+            ("99999999999gb", None),
+        ] {
+            assert_eq!(parse_memory(text), bytes, "{text}");
+        }
+        for bytes in [0, 1, 1000, 1024, 1536, 64 << 20, 3 << 30] {
+            assert_eq!(parse_memory(&format_memory(bytes)), Some(bytes));
+        }
+    }
+
+    #[test]
+    fn core_lists_are_parsed_and_validated() {
+        assert_eq!(parse_core_list("0-3,8"), Some(vec![0, 1, 2, 3, 8]));
+        assert_eq!(parse_core_list("5,1"), Some(vec![5, 1]));
+        assert_eq!(parse_core_list(""), Some(vec![]));
+        for bad in ["a", "3-1", "1,1", "0-2,2", "1024", "1-"] {
+            assert_eq!(parse_core_list(bad), None, "{bad}");
+        }
+    }
+}

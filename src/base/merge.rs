@@ -1,0 +1,77 @@
+//! Merges the shards' output into log order, for the change feed and the replication stream.
+//!
+//! Each shard sends batches sorted by version, with the log index that it has applied. Output up to the
+//! lowest such index is complete. The rest is buffered, and is bounded as deliveries are.
+
+use std::collections::VecDeque;
+
+use crate::base::key_version::Version;
+
+/// One shard's items, sorted by version.
+pub trait Batch {
+    /// The version of the item at position `at`; `None` at the end. The first item is at 0.
+    fn version_at(&self, at: usize) -> Option<Version>;
+}
+
+pub struct Merge<B>(Vec<Input<B>>);
+
+struct Input<B> {
+    applied: Option<u64>,
+    batches: VecDeque<B>,
+    /// The position of the next item in the first batch.
+    at: usize,
+}
+
+impl<B: Batch> Merge<B> {
+    pub fn new(shards: usize) -> Merge<B> {
+        let input = |_| Input {
+            applied: None,
+            batches: VecDeque::new(),
+            at: 0,
+        };
+        Merge((0..shards).map(input).collect())
+    }
+
+    /// Adds the rest of a shard's output up to log index `applied`.
+    pub fn add(&mut self, shard: usize, applied: u64, batch: B) {
+        let Some(input) = self.0.get_mut(shard) else {
+            return;
+        };
+        input.applied = input.applied.max(Some(applied));
+        if batch.version_at(0).is_some() {
+            input.batches.push_back(batch);
+        }
+    }
+
+    /// The log index that every shard has applied; `None` until all have reported.
+    pub fn complete(&self) -> Option<u64> {
+        self.0.iter().map(|input| input.applied).min().flatten()
+    }
+
+    /// Drops the buffered items, and keeps each shard's progress.
+    pub fn clear(&mut self) {
+        for input in &mut self.0 {
+            input.batches.clear();
+            input.at = 0;
+        }
+    }
+
+    /// Removes the items up to log index `upto` in version order, the lower shard first on a tie. `take` gets
+    /// an item's batch and position, and returns the position after what it consumed. O(shards) per item.
+    pub fn drain(&mut self, upto: u64, mut take: impl FnMut(Version, &B, usize) -> usize) {
+        loop {
+            let inputs = self.0.iter_mut();
+            let heads = inputs
+                .filter_map(|input| Some((input.batches.front()?.version_at(input.at)?, input)));
+            let next = heads.min_by_key(|(version, _)| *version);
+            let Some((version, input)) = next.filter(|(version, _)| version.index() <= upto) else {
+                return;
+            };
+            input.at = take(version, &input.batches[0], input.at);
+            if input.batches[0].version_at(input.at).is_none() {
+                input.batches.pop_front();
+                input.at = 0;
+            }
+        }
+    }
+}

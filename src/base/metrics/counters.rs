@@ -1,0 +1,310 @@
+//! Per-core counters.
+
+use std::collections::BTreeMap;
+
+use crate::base::escape;
+use crate::base::limits::ERROR_CODES_MAX;
+
+use super::acl_log::{AclLog, AclLogEntry};
+use super::commands::CommandMetrics;
+use super::events::LatencyEvents;
+use super::iteration::IterationBudget;
+use super::slowlog::SlowLog;
+use super::stages::Stages;
+use super::timing::Timing;
+
+/// Plain counters, since the start or `CONFIG RESETSTAT`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    pub connections_received: u64,
+    /// Refused for `maxclients` or protected mode.
+    pub connections_rejected: u64,
+    /// Clients closed for exceeding `client-output-buffer-limit`.
+    pub output_limit_disconnections: u64,
+    /// Clients closed for exceeding `client-query-buffer-limit`.
+    pub query_limit_disconnections: u64,
+    /// Clients evicted because of `maxmemory-clients`.
+    pub connections_evicted: u64,
+    /// Subscribers that were closed because a message for them was dropped.
+    pub subscribers_disconnected: u64,
+    /// Pub/sub messages that were dropped here: once for each node that they did not reach.
+    pub messages_dropped: u64,
+    pub commands_processed: u64,
+    pub input_bytes: u64,
+    pub output_bytes: u64,
+    /// Completed receives and sends.
+    pub socket_reads: u64,
+    pub socket_writes: u64,
+    /// Messages from other cores, each of which carries a batch.
+    pub core_messages: u64,
+    /// Successful and failed key lookups by reads.
+    pub keyspace_hits: u64,
+    pub keyspace_misses: u64,
+    pub keys_expired: u64,
+    /// Expired hash fields.
+    pub fields_expired: u64,
+    pub scripts_evicted: u64,
+    /// Keys evicted because of `maxmemory`.
+    pub keys_evicted: u64,
+    pub errors_replied: u64,
+    /// Failed authentications, and ACL denials of commands, keys and channels.
+    pub refused_logins: u64,
+    pub refused_commands: u64,
+    pub refused_keys: u64,
+    pub refused_channels: u64,
+    /// Entries that the Raft core proposed, and the commands in them.
+    pub entries_proposed: u64,
+    pub commands_proposed: u64,
+    /// Messages to other cores, and the commands in them.
+    pub messages_sent: u64,
+    pub commands_sent: u64,
+}
+
+impl Counters {
+    /// Adds another core's counters.
+    pub fn merge(&mut self, other: &Counters) {
+        // Destructured exhaustively, so that a new field cannot be missed.
+        let Counters {
+            connections_received,
+            connections_rejected,
+            output_limit_disconnections,
+            query_limit_disconnections,
+            connections_evicted,
+            subscribers_disconnected,
+            messages_dropped,
+            commands_processed,
+            input_bytes,
+            output_bytes,
+            socket_reads,
+            socket_writes,
+            core_messages,
+            keyspace_hits,
+            keyspace_misses,
+            keys_expired,
+            fields_expired,
+            scripts_evicted,
+            keys_evicted,
+            errors_replied,
+            refused_logins,
+            refused_commands,
+            refused_keys,
+            refused_channels,
+            entries_proposed,
+            commands_proposed,
+            messages_sent,
+            commands_sent,
+        } = other;
+        self.connections_received += connections_received;
+        self.connections_rejected += connections_rejected;
+        self.output_limit_disconnections += output_limit_disconnections;
+        self.query_limit_disconnections += query_limit_disconnections;
+        self.connections_evicted += connections_evicted;
+        self.subscribers_disconnected += subscribers_disconnected;
+        self.messages_dropped += messages_dropped;
+        self.commands_processed += commands_processed;
+        self.input_bytes += input_bytes;
+        self.output_bytes += output_bytes;
+        self.socket_reads += socket_reads;
+        self.socket_writes += socket_writes;
+        self.core_messages += core_messages;
+        self.keyspace_hits += keyspace_hits;
+        self.keyspace_misses += keyspace_misses;
+        self.keys_expired += keys_expired;
+        self.fields_expired += fields_expired;
+        self.scripts_evicted += scripts_evicted;
+        self.keys_evicted += keys_evicted;
+        self.errors_replied += errors_replied;
+        self.refused_logins += refused_logins;
+        self.refused_commands += refused_commands;
+        self.refused_keys += refused_keys;
+        self.refused_channels += refused_channels;
+        self.entries_proposed += entries_proposed;
+        self.commands_proposed += commands_proposed;
+        self.messages_sent += messages_sent;
+        self.commands_sent += commands_sent;
+    }
+}
+
+/// Counts of error replies by error code (`ERR`, `WRONGTYPE` ..).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ErrorCounts(BTreeMap<String, u64>);
+
+/// An error code must end within this many bytes, as in Redis.
+const CODE_BYTES_MAX: usize = 32;
+
+impl ErrorCounts {
+    /// Counts an error reply, given without the leading `-`, under its first word, or under `ERR` if it has no code.
+    /// The code is sanitized, because a script can choose it and it becomes part of an `INFO` field name.
+    pub fn record(&mut self, text: &str) {
+        // The client sees line breaks as spaces.
+        let end = text
+            .bytes()
+            .take(CODE_BYTES_MAX)
+            .position(|byte| b" \r\n".contains(&byte));
+        let code = end.filter(|end| *end > 0).map_or("ERR", |end| &text[..end]);
+        let is_special = |c: char| matches!(c, '#' | ':') || escape::is_control(c);
+        match code.contains(is_special) {
+            true => self.add(&code.replace(is_special, "_"), 1),
+            false => self.add(code, 1),
+        }
+    }
+
+    fn add(&mut self, code: &str, count: u64) {
+        if let Some(counted) = self.0.get_mut(code) {
+            *counted += count;
+        } else if self.0.len() < ERROR_CODES_MAX {
+            self.0.insert(code.to_string(), count);
+        }
+    }
+
+    /// Error codes and their counts, sorted by code.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().map(|(code, count)| (code.as_str(), *count))
+    }
+
+    pub fn merge(&mut self, other: &ErrorCounts) {
+        for (code, count) in other.iter() {
+            self.add(code, count);
+        }
+    }
+}
+
+/// All metrics of one core. The core owns them, and other cores get copies.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CoreMetrics {
+    pub counters: Counters,
+    pub commands: CommandMetrics,
+    pub errors: ErrorCounts,
+    pub stages: Stages,
+    pub slow: SlowLog,
+    pub acl_log: AclLog,
+    pub iteration: IterationBudget,
+    pub events: LatencyEvents,
+    /// The number of short commands, from which [`Timing`] samples.
+    sampled: u32,
+}
+
+impl CoreMetrics {
+    /// Starts timing a command, unless it is short and not sampled.
+    #[inline]
+    pub fn time(&mut self, short: bool) -> Timing {
+        Timing::start(short, &mut self.sampled)
+    }
+
+    /// Counts an executed command, and its error if it failed. Returns its duration in microseconds if it was timed.
+    #[inline]
+    pub fn record_call(&mut self, id: u16, timing: Timing, error: Option<&str>) -> Option<u64> {
+        let time = timing.end();
+        self.counters.commands_processed += 1;
+        self.commands.record_call(id, error.is_some(), time);
+        if let Some(error) = error {
+            self.error_replied(error);
+        }
+        time.map(|(ns, weight)| {
+            self.iteration.spend(ns * weight);
+            ns / 1000
+        })
+    }
+
+    /// Counts a command that was split across shards and took `ns` in total.
+    #[inline]
+    pub fn record_split_call(&mut self, id: u16, ns: u64) {
+        self.counters.commands_processed += 1;
+        self.commands.record_call(id, false, Some((ns, 1)));
+    }
+
+    /// Adds another core's metrics. O(commands x histogram buckets), so not for a hot path.
+    pub fn merge(&mut self, other: &CoreMetrics) {
+        self.counters.merge(&other.counters);
+        self.commands.merge(&other.commands);
+        self.errors.merge(&other.errors);
+        self.stages.merge(&other.stages);
+        self.events.merge(&other.events);
+    }
+
+    /// Counts an error reply.
+    #[cold]
+    pub fn error_replied(&mut self, text: &str) {
+        self.counters.errors_replied += 1;
+        self.errors.record(text);
+    }
+
+    /// Counts an ACL denial and adds it to the ACL log, which keeps `len_max` entries. `core_and_count` is this core's
+    /// index and the number of cores.
+    #[cold]
+    pub fn record_denial(
+        &mut self,
+        entry: AclLogEntry,
+        core_and_count: (usize, usize),
+        len_max: usize,
+    ) {
+        let counters = &mut self.counters;
+        *match entry.reason {
+            "auth" => &mut counters.refused_logins,
+            "command" => &mut counters.refused_commands,
+            "key" => &mut counters.refused_keys,
+            _ => &mut counters.refused_channels,
+        } += 1;
+        self.acl_log
+            .push(entry, core_and_count.0, core_and_count.1, len_max);
+    }
+
+    /// Resets the statistics (`CONFIG RESETSTAT`).
+    pub fn reset(&mut self) {
+        // As in Redis, these have separate reset commands.
+        let (slow, events, acl_log) = (
+            std::mem::take(&mut self.slow),
+            std::mem::take(&mut self.events),
+            std::mem::take(&mut self.acl_log),
+        );
+        *self = CoreMetrics {
+            slow,
+            events,
+            acl_log,
+            ..CoreMetrics::default()
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::metrics::Stage;
+
+    #[test]
+    fn merge_sums_the_metrics_of_all_cores() {
+        let mut sum = CoreMetrics::default();
+        for core in 1..=3u64 {
+            let mut metrics = CoreMetrics::default();
+            metrics.counters.commands_processed = core;
+            metrics.counters.commands_sent = 10 * core;
+            metrics
+                .commands
+                .record_call(1, false, Some((100 * core, 1)));
+            metrics.error_replied("WRONGTYPE Operation ..");
+            metrics.stages.record(Stage::Sync, core);
+            sum.merge(&metrics);
+        }
+        assert_eq!(sum.counters.commands_processed, 6);
+        assert_eq!(
+            (sum.counters.commands_sent, sum.counters.errors_replied),
+            (60, 3)
+        );
+        assert_eq!(sum.commands.iter().next().unwrap().1.ns, 600);
+        assert_eq!(sum.errors.iter().collect::<Vec<_>>(), [("WRONGTYPE", 3)]);
+        assert_eq!(sum.stages.histogram(Stage::Sync).count(), 3);
+        sum.reset();
+        assert_eq!(sum, CoreMetrics::default());
+    }
+
+    #[test]
+    fn error_codes_are_bounded() {
+        let mut errors = ErrorCounts::default();
+        for made_up in 0..1000 {
+            errors.record(&format!("CODE{made_up} text"));
+        }
+        assert_eq!(errors.iter().count(), ERROR_CODES_MAX);
+        errors.record("CODE0 again");
+        assert_eq!(errors.iter().next(), Some(("CODE0", 2)));
+    }
+}

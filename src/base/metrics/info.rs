@@ -1,0 +1,125 @@
+//! `INFO`: a snapshot in Redis' sections and field names.
+
+use std::fmt::{Display, Write};
+
+use crate::base::escape;
+
+use super::exposition::exposition;
+use super::sections::{
+    clients, cluster, commandstats, cpu, errorstats, eventual, keyspace, latencystats, memory,
+    persistence, raft, replication, server, stats,
+};
+use super::snapshot::Snapshot;
+
+/// A section's argument name, its heading, whether it is a default section, and its renderer.
+type Section = (&'static str, &'static str, bool, fn(&Snapshot, &mut Lines));
+
+const SECTIONS: &[Section] = &[
+    ("server", "Server", true, server),
+    ("clients", "Clients", true, clients),
+    ("memory", "Memory", true, memory),
+    ("persistence", "Persistence", true, persistence),
+    ("stats", "Stats", true, stats),
+    ("replication", "Replication", true, replication),
+    ("raft", "Raft", true, raft),
+    ("eventual", "Eventual", false, eventual),
+    ("cpu", "CPU", true, cpu),
+    ("modules", "Modules", true, |_, _| {}),
+    ("commandstats", "Commandstats", false, commandstats),
+    ("errorstats", "Errorstats", true, errorstats),
+    ("latencystats", "Latencystats", false, latencystats),
+    ("cluster", "Cluster", true, cluster),
+    ("keyspace", "Keyspace", true, keyspace),
+];
+
+/// Renders `INFO` for the case-insensitive section names; no name means `default`. `everything` selects all sections,
+/// and `all` omits only the modules, as in Redis. Unknown names are ignored.
+///
+/// `prometheus` as the only name selects Prometheus' text format instead.
+pub fn info<S: AsRef<str>>(sections: &[S], snapshot: &Snapshot) -> String {
+    if let [name] = sections
+        && name.as_ref().eq_ignore_ascii_case("prometheus")
+    {
+        return exposition(snapshot);
+    }
+    let named = |wanted: &str| {
+        sections
+            .iter()
+            .any(|name| name.as_ref().eq_ignore_ascii_case(wanted))
+    };
+    let default = sections.is_empty() || named("default");
+    let everything = named("everything");
+    let all = everything || named("all");
+    let mut lines = Lines(String::new());
+    for &(name, heading, in_default, write) in SECTIONS {
+        let is_selected =
+            named(name) || (default && in_default) || (all && (everything || name != "modules"));
+        if is_selected {
+            if !lines.0.is_empty() {
+                lines.0.push_str("\r\n");
+            }
+            let _ = write!(lines.0, "# {heading}\r\n");
+            write(snapshot, &mut lines);
+        }
+    }
+    lines.0
+}
+
+/// Whether [`info`] reads [`Snapshot::commands`] for these lower-case section names.
+pub fn shows_commands(sections: &[String]) -> bool {
+    let names = [
+        "all",
+        "commandstats",
+        "everything",
+        "latencystats",
+        "prometheus",
+    ];
+    sections.iter().any(|name| names.contains(&name.as_str()))
+}
+
+/// `name:value` lines.
+pub(super) struct Lines(String);
+
+impl Lines {
+    pub fn add(&mut self, name: &str, value: impl Display) -> &mut Self {
+        let value = value.to_string();
+        let (name, value) = (escape::line(name), escape::line(&value));
+        // Writing to a string cannot fail.
+        let _ = write!(self.0, "{name}:{value}\r\n");
+        self
+    }
+
+    /// Adds a byte count and its `_human` variant.
+    pub fn add_bytes(&mut self, name: &str, bytes: u64) -> &mut Self {
+        self.add(name, bytes);
+        self.add(&format!("{name}_human"), human(bytes))
+    }
+
+    /// Adds Redis fields that are always 0 in this server.
+    pub fn add_zeros(&mut self, names: &[&str]) -> &mut Self {
+        names.iter().fold(self, |lines, name| lines.add(name, 0))
+    }
+
+    pub fn flag(&mut self, name: &str, value: bool) -> &mut Self {
+        self.add(name, value as u8)
+    }
+}
+
+/// Formats a size in Redis' human-readable form: `512B`, `1.50K`, `2.00M`.
+fn human(bytes: u64) -> String {
+    let mut value = bytes as f64;
+    if bytes < 1024 {
+        return format!("{bytes}B");
+    }
+    for unit in ["K", "M", "G", "T", "P"] {
+        value /= 1024.0;
+        if value < 1024.0 || unit == "P" {
+            return format!("{value:.2}{unit}");
+        }
+    }
+    format!("{bytes}B")
+}
+
+#[cfg(test)]
+#[path = "info_tests.rs"]
+mod tests;

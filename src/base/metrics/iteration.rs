@@ -1,0 +1,80 @@
+//! The time budget of one event-loop iteration.
+//!
+//! Commands may use [`ITERATION_BUDGET_NS`] per iteration, so that no client waits long for another's work. The
+//! remaining commands, from connections, other cores or the log, run in order in the next iteration. A single long
+//! command is not interrupted.
+
+use std::time::Instant;
+
+use crate::base::limits::{ITERATION_BUDGET_NS, REPLY_BYTES_PER_US};
+
+/// The measured or estimated command time of the current iteration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IterationBudget {
+    spent_ns: u64,
+    /// When the first entry was applied whose replies are not sent yet.
+    applied: Option<Instant>,
+}
+
+impl IterationBudget {
+    /// Starts a new iteration.
+    #[inline]
+    pub fn reset(&mut self) {
+        self.spent_ns = 0;
+    }
+
+    /// Charges measured command time. The simulator charges a constant, so that runs are deterministic.
+    #[inline]
+    pub fn spend(&mut self, ns: u64) {
+        let ns = match cfg!(feature = "sim") {
+            true => ITERATION_BUDGET_NS / 16,
+            false => ns,
+        };
+        self.spent_ns = self.spent_ns.saturating_add(ns);
+    }
+
+    /// Charges the estimated time of untimed work.
+    #[inline]
+    pub fn charge(&mut self, ns: u64) {
+        self.spent_ns = self.spent_ns.saturating_add(ns);
+    }
+
+    /// Charges the estimated time for writing a reply.
+    #[inline]
+    pub fn charge_reply(&mut self, bytes: usize) {
+        let ns = bytes as u64 * 1000 / REPLY_BYTES_PER_US;
+        self.spent_ns = self.spent_ns.saturating_add(ns);
+    }
+
+    /// Records that an entry was applied.
+    pub fn record_applied(&mut self) {
+        self.applied.get_or_insert_with(Instant::now);
+    }
+
+    /// Called when replies are sent. Returns when the first entry since the last call was applied.
+    pub fn take_applied(&mut self) -> Option<Instant> {
+        self.applied.take()
+    }
+
+    /// Whether further commands must wait for the next iteration.
+    #[inline]
+    pub fn is_exhausted(&self) -> bool {
+        self.spent_ns >= ITERATION_BUDGET_NS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_is_exhausted_at_the_limit_until_reset() {
+        let mut budget = IterationBudget::default();
+        budget.spend(ITERATION_BUDGET_NS - 1);
+        assert!(!budget.is_exhausted());
+        budget.spend(u64::MAX);
+        assert!(budget.is_exhausted());
+        budget.reset();
+        assert!(!budget.is_exhausted());
+    }
+}

@@ -1,0 +1,378 @@
+//! The lines of `INFO`'s sections.
+//!
+//! Redis' fields have their true values, or 0 for features that this server lacks. Fields that would be inaccurate are
+//! omitted:
+//! - Redis' build, and statistics of its event loop, allocator and reply buffers;
+//! - copy-on-write size and progress of the forked child: there is none, and `Raft` reports the stages;
+//! - estimates of the expiry cycle, and the LRU clock;
+//! - traffic between nodes, which is not counted in bytes.
+
+use crate::base::compat::REDIS_VERSION;
+
+use super::histogram::Histogram;
+use super::info::Lines;
+use super::snapshot::Snapshot;
+
+/// The frequency of a core's background tasks, reported as `hz`.
+const TICKS_PER_SECOND: u32 = 10;
+
+pub(super) fn server(snapshot: &Snapshot, lines: &mut Lines) {
+    let server = &snapshot.server;
+    let uptime_s = (server.now_us / 1000).saturating_sub(server.started_ms) / 1000;
+    lines
+        .add("redis_version", REDIS_VERSION)
+        .add("redis_mode", server.mode())
+        .add("server_name", "quorate")
+        .add("quorate_version", env!("CARGO_PKG_VERSION"))
+        .add("os", &server.os)
+        .add("arch_bits", usize::BITS)
+        .add("multiplexing_api", server.multiplexing_api)
+        .add("io_backend", server.io_backend)
+        .add("process_id", server.process_id)
+        .add("process_supervised", "no")
+        .add("run_id", &server.run_id)
+        .add("tcp_port", server.port)
+        .add("server_time_usec", server.now_us)
+        .add("uptime_in_seconds", uptime_s)
+        .add("uptime_in_days", uptime_s / 86_400)
+        .add("hz", TICKS_PER_SECOND)
+        .add("executable", &server.executable)
+        .add("config_file", &server.config_file)
+        .add("io_threads_active", 0)
+        .add(
+            "listener0",
+            format_args!("name=tcp,bind={},port={}", server.bind, server.port),
+        )
+        .add("cores", server.cores)
+        .flag("raft_core_dedicated", server.raft_core_dedicated)
+        .add("durability", &server.durability)
+        .add("consistency", &server.consistency);
+}
+
+pub(super) fn clients(snapshot: &Snapshot, lines: &mut Lines) {
+    let clients = &snapshot.clients;
+    lines
+        .add("connected_clients", clients.connected)
+        .add("maxclients", clients.clients_max)
+        .add("client_recent_max_input_buffer", clients.input_bytes_max)
+        .add("client_recent_max_output_buffer", clients.output_bytes_max)
+        .add("blocked_clients", clients.blocked)
+        .add("pubsub_clients", clients.subscribed)
+        .add("watching_clients", clients.watching)
+        .add("total_watched_keys", clients.watched_keys)
+        .add("tracking_clients", clients.tracking)
+        .add("clients_in_timeout_table", clients.timeouts)
+        .add("total_blocking_keys", clients.blocking_keys)
+        .add_zeros(&["total_blocking_keys_on_nokey"]);
+}
+
+pub(super) fn memory(snapshot: &Snapshot, lines: &mut Lines) {
+    let memory = &snapshot.memory;
+    // Without allocator statistics, fall back to the dataset size.
+    let used = memory.used_bytes.max(memory.dataset_bytes);
+    let overhead = used - memory.dataset_bytes;
+    let peak = memory.used_bytes_peak.max(used);
+    let share = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let percent = |part, whole| format!("{:.2}%", 100.0 * share(part, whole));
+    let startup = memory.startup_bytes.min(overhead);
+    lines
+        .add_bytes("used_memory", used)
+        .add_bytes("used_memory_rss", memory.rss_bytes)
+        .add_bytes("used_memory_peak", peak)
+        .add("used_memory_peak_perc", percent(used, peak))
+        .add("used_memory_overhead", overhead)
+        .add("used_memory_startup", startup)
+        .add("used_memory_dataset", memory.dataset_bytes)
+        .add(
+            "used_memory_dataset_perc",
+            percent(memory.dataset_bytes, used - startup),
+        )
+        // Redis uses the same fallbacks when its allocator has no statistics.
+        .add("allocator_allocated", used)
+        .add("allocator_active", memory.rss_bytes)
+        .add("allocator_resident", memory.rss_bytes)
+        .add_bytes("total_system_memory", memory.system_bytes)
+        .add_bytes("maxmemory", memory.limit_bytes)
+        .add("maxmemory_policy", memory.policy)
+        .add("maxmemory_smallest", memory.effective_limit.0)
+        .add("maxmemory_smallest_node", memory.effective_limit.1)
+        .add("script_max_memory", memory.script_limit_bytes)
+        .add(
+            "mem_fragmentation_ratio",
+            format!("{:.2}", share(memory.rss_bytes, used)),
+        )
+        .add(
+            "mem_fragmentation_bytes",
+            memory.rss_bytes as i64 - used as i64,
+        )
+        .add("mem_log_entries", memory.log_bytes)
+        // The in-memory log cache serves as the replication backlog.
+        .add("mem_replication_backlog", memory.log_bytes)
+        .add("mem_total_replication_buffers", memory.log_bytes)
+        .add("mem_clients_normal", memory.clients_bytes)
+        .add("mem_allocator", "mimalloc")
+        .add("used_memory_functions", memory.functions_bytes)
+        .add(
+            "used_memory_scripts",
+            memory.functions_bytes + memory.scripts_bytes,
+        )
+        .add("used_memory_scripts_eval", memory.scripts_bytes)
+        .add("number_of_cached_scripts", memory.scripts)
+        .add("number_of_functions", memory.functions)
+        .add("number_of_libraries", memory.libraries)
+        .add_zeros(&[
+            "mem_clients_slaves",
+            "mem_overhead_db_hashtable_rehashing",
+            "mem_not_counted_for_evict",
+            "active_defrag_running",
+            "used_memory_lua",
+            "used_memory_vm_eval",
+            "used_memory_vm_functions",
+            "used_memory_vm_total",
+        ]);
+}
+
+pub(super) fn persistence(snapshot: &Snapshot, lines: &mut Lines) {
+    let persistence = &snapshot.persistence;
+    let now_ms = snapshot.server.now_us / 1000;
+    let seconds = |ms: Option<u64>| ms.map_or(-1, |ms| (ms / 1000) as i64);
+    let running = persistence
+        .checkpoint_started_ms
+        .map(|started_ms| now_ms.saturating_sub(started_ms));
+    let ok = |failed: bool| if failed { "err" } else { "ok" };
+    let duration_s = seconds(persistence.checkpoint_last_duration_ms);
+    let running_s = seconds(running);
+    lines
+        .flag("loading", persistence.loading)
+        .add("async_loading", 0)
+        .add(
+            "rdb_changes_since_last_save",
+            persistence.entries_since_checkpoint,
+        )
+        .flag(
+            "rdb_bgsave_in_progress",
+            persistence.checkpoint_started_ms.is_some(),
+        )
+        .add("rdb_last_save_time", persistence.checkpoint_last_ms / 1000)
+        .add(
+            "rdb_last_bgsave_status",
+            ok(persistence.checkpoint_last_failed),
+        )
+        .add("rdb_last_bgsave_time_sec", duration_s)
+        .add("rdb_current_bgsave_time_sec", running_s)
+        .add("rdb_saves", persistence.checkpoints)
+        .flag("aof_enabled", true)
+        .flag("aof_rewrite_in_progress", persistence.rewriting)
+        .flag("aof_rewrite_scheduled", persistence.checkpoint_scheduled)
+        // A checkpoint also corresponds to an AOF rewrite.
+        .add("aof_last_rewrite_time_sec", duration_s)
+        .add("aof_current_rewrite_time_sec", running_s)
+        .add(
+            "aof_last_bgrewrite_status",
+            ok(persistence.checkpoint_last_failed),
+        )
+        .add("aof_rewrites", persistence.checkpoints)
+        .add(
+            "aof_last_write_status",
+            ok(persistence.log_failure.is_some()),
+        )
+        .add("aof_current_size", persistence.log_bytes)
+        .add("log_backend", persistence.log_backend)
+        .add(
+            "log_failure",
+            persistence.log_failure.as_deref().unwrap_or_default(),
+        )
+        .add_zeros(&[
+            "current_cow_size",
+            "rdb_last_cow_size",
+            "aof_last_cow_size",
+            "module_fork_in_progress",
+            "module_fork_last_cow_size",
+        ]);
+    if let Some(backup) = &persistence.backup {
+        lines
+            .flag("backup_in_progress", backup.is_running)
+            .add("backup_last_time", backup.last_ms / 1000)
+            .add("backup_last_bytes", backup.last_bytes)
+            .add("backup_future_files", backup.future_files)
+            .add("backup_last_status", ok(backup.error.is_some()))
+            .add(
+                "backup_trouble",
+                backup.error.as_deref().unwrap_or_default(),
+            );
+    }
+}
+
+pub(super) fn stats(snapshot: &Snapshot, lines: &mut Lines) {
+    let counters = &snapshot.counters;
+    let rates = &snapshot.stats;
+    let kilobytes = |bytes: f64| format!("{:.2}", bytes / 1024.0);
+    lines
+        .add("total_connections_received", counters.connections_received)
+        .add("total_commands_processed", counters.commands_processed)
+        .add(
+            "instantaneous_ops_per_sec",
+            rates.commands_per_second.round() as u64,
+        )
+        .add("total_net_input_bytes", counters.input_bytes)
+        .add("total_net_output_bytes", counters.output_bytes)
+        .add(
+            "instantaneous_input_kbps",
+            kilobytes(rates.input_bytes_per_second),
+        )
+        .add(
+            "instantaneous_output_kbps",
+            kilobytes(rates.output_bytes_per_second),
+        )
+        .add("rejected_connections", counters.connections_rejected)
+        .add(
+            "client_output_buffer_limit_disconnections",
+            counters.output_limit_disconnections,
+        )
+        .add(
+            "client_query_buffer_limit_disconnections",
+            counters.query_limit_disconnections,
+        )
+        .add("evicted_clients", counters.connections_evicted)
+        .add("evicted_scripts", counters.scripts_evicted)
+        .add("expired_subkeys", counters.fields_expired)
+        .add("expired_keys", counters.keys_expired)
+        .add("evicted_keys", counters.keys_evicted)
+        .add("keyspace_hits", counters.keyspace_hits)
+        .add("keyspace_misses", counters.keyspace_misses)
+        .add("total_error_replies", counters.errors_replied)
+        .add("total_reads_processed", counters.socket_reads)
+        .add("total_writes_processed", counters.socket_writes)
+        .add("total_core_messages", counters.core_messages)
+        .add("pubsub_channels", rates.subscribed[0])
+        .add("pubsub_patterns", rates.subscribed[1])
+        .add("pubsubshard_channels", rates.subscribed[2])
+        .add("pubsub_dropped_messages", counters.messages_dropped)
+        .add(
+            "pubsub_gap_disconnections",
+            counters.subscribers_disconnected,
+        )
+        .add("tracking_total_keys", rates.tracked[0])
+        .add("tracking_total_items", rates.tracked[1])
+        .add("tracking_total_prefixes", rates.tracked[2])
+        .add("acl_access_denied_auth", counters.refused_logins)
+        .add("acl_access_denied_cmd", counters.refused_commands)
+        .add("acl_access_denied_key", counters.refused_keys)
+        .add("acl_access_denied_channel", counters.refused_channels)
+        .add("entries_proposed", counters.entries_proposed)
+        .add("commands_proposed", counters.commands_proposed)
+        .add("core_messages_sent", counters.messages_sent)
+        .add("core_commands_sent", counters.commands_sent)
+        .add_zeros(&[
+            "sync_partial_ok",
+            "sync_partial_err",
+            "total_eviction_exceeded_time",
+            "current_eviction_exceeded_time",
+            "latest_fork_usec",
+            "total_forks",
+            "migrate_cached_sockets",
+            "slave_expires_tracked_keys",
+            "active_defrag_hits",
+            "active_defrag_misses",
+            "active_defrag_key_hits",
+            "active_defrag_key_misses",
+            "total_active_defrag_time",
+            "current_active_defrag_time",
+            "unexpected_error_replies",
+            "io_threaded_reads_processed",
+            "io_threaded_writes_processed",
+        ]);
+}
+
+pub(super) fn replication(snapshot: &Snapshot, lines: &mut Lines) {
+    for (name, value) in &snapshot.replication {
+        lines.add(name, value);
+    }
+}
+
+pub(super) fn raft(snapshot: &Snapshot, lines: &mut Lines) {
+    for (name, value) in &snapshot.raft {
+        lines.add(name, value);
+    }
+    for (stage, histogram) in snapshot.stages.iter() {
+        let name = format!("write_{}_usec", stage.name());
+        lines.add(&name, percentiles(histogram));
+    }
+}
+
+pub(super) fn eventual(snapshot: &Snapshot, lines: &mut Lines) {
+    for (name, value) in &snapshot.eventual {
+        lines.add(name, value);
+    }
+}
+
+pub(super) fn cpu(snapshot: &Snapshot, lines: &mut Lines) {
+    lines
+        .add("used_cpu_sys", format!("{:.6}", snapshot.cpu.system))
+        .add("used_cpu_user", format!("{:.6}", snapshot.cpu.user))
+        .add_zeros(&["used_cpu_sys_children", "used_cpu_user_children"]);
+}
+
+pub(super) fn commandstats(snapshot: &Snapshot, lines: &mut Lines) {
+    for (name, stats) in &snapshot.commands {
+        let mean = stats.ns as f64 / 1000.0 / stats.calls.max(1) as f64;
+        lines.add(
+            &format!("cmdstat_{name}"),
+            format_args!(
+                "calls={},usec={},usec_per_call={mean:.2},rejected_calls={},failed_calls={}",
+                stats.calls,
+                stats.ns / 1000,
+                stats.rejected,
+                stats.failed
+            ),
+        );
+    }
+}
+
+pub(super) fn errorstats(snapshot: &Snapshot, lines: &mut Lines) {
+    for (code, count) in snapshot.errors.iter() {
+        lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+pub(super) fn latencystats(snapshot: &Snapshot, lines: &mut Lines) {
+    for (name, stats) in &snapshot.commands {
+        if let Some(latency) = &stats.latency {
+            lines.add(
+                &format!("latency_percentiles_usec_{name}"),
+                percentiles(latency),
+            );
+        }
+    }
+}
+
+/// Percentiles in microseconds, as Redis' `latencystats`.
+fn percentiles(histogram: &Histogram) -> String {
+    let us = |share: f64| histogram.quantile_ns(share) as f64 / 1000.0;
+    let (p50, p99, p999) = (us(0.5), us(0.99), us(0.999));
+    format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}")
+}
+
+pub(super) fn cluster(snapshot: &Snapshot, lines: &mut Lines) {
+    let server = &snapshot.server;
+    lines.flag("cluster_enabled", server.redirects || server.is_partitioned);
+    for (name, value) in &snapshot.cluster {
+        lines.add(name, value);
+    }
+}
+
+pub(super) fn keyspace(snapshot: &Snapshot, lines: &mut Lines) {
+    for database in snapshot
+        .keyspace
+        .iter()
+        .filter(|database| database.keys > 0)
+    {
+        lines.add(
+            &format!("db{}", database.database),
+            format_args!(
+                "keys={},expires={},avg_ttl={},subexpiry={}",
+                database.keys, database.expires, database.ttl_ms_mean, database.volatile_hashes
+            ),
+        );
+    }
+}

@@ -1,0 +1,18 @@
+//! Types and settings that every layer uses: addresses, clocks, errors, slots, limits, configuration and metrics.
+
+pub mod address;
+pub mod clock;
+pub mod compat;
+pub mod config;
+pub(crate) mod disk;
+pub mod error;
+pub(crate) mod escape;
+pub mod glob;
+pub(crate) mod key_version;
+pub mod layout;
+pub mod legacy;
+pub mod limits;
+pub(crate) mod merge;
+pub mod metrics;
+pub mod slot;
+pub(crate) mod sync;

@@ -1,0 +1,173 @@
+//! The server binary: runs one node, or a command-line tool.
+
+mod mimalloc;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use quorate::api::embed::{self, Parts};
+use quorate::api::http;
+use quorate::base::config::{Config, Logging, Recovery, Startup, VERSION};
+use quorate::base::error::Fatal;
+use quorate::base::layout::Layout;
+use quorate::command;
+use quorate::net::tls::Handshakes;
+use quorate::node;
+use quorate::rt::{self, Counted};
+use quorate::server::socket::{Listening, Service};
+use quorate::storage::lsm;
+use quorate::tools;
+
+#[global_allocator]
+static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
+
+fn main() -> ExitCode {
+    mimalloc::HOOKS.install();
+    rt::raise_soft_limits();
+    let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
+    let args: Vec<String> = match args.collect() {
+        Ok(args) => args,
+        Err(_) => return fail(&Fatal::Setup("an argument is not valid UTF-8".into())),
+    };
+    if let Some(code) = tools::run(&args) {
+        return code;
+    }
+    let config = match Config::from_args_and_rename(&args, command::rename) {
+        Ok(Startup::Run(config)) => config,
+        Ok(Startup::Recover { config, recovery }) => return recover(&config, &recovery),
+        Ok(Startup::Print(text)) => {
+            let _ = write!(io::stdout(), "{text}");
+            return ExitCode::SUCCESS;
+        }
+        Err(error) => return fail(&error),
+    };
+    let has_log_file = config.log_file().is_some();
+    match run(config) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Standard error may be discarded, so log the error too.
+            if has_log_file {
+                tracing::error!("{error}");
+            }
+            fail(&error)
+        }
+    }
+}
+
+fn recover(config: &Config, recovery: &Recovery) -> ExitCode {
+    let recovered = Logging::install(config).and_then(|logging| {
+        logging.make_global();
+        lsm::quiet_panics();
+        node::recover(config, recovery)
+    });
+    match recovered {
+        Ok(text) => {
+            // Recovery has succeeded even if stdout is closed.
+            let _ = writeln!(io::stdout(), "{text}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => fail(&error),
+    }
+}
+
+fn fail(error: &Fatal) -> ExitCode {
+    let _ = writeln!(io::stderr(), "quorate: {error}");
+    ExitCode::FAILURE
+}
+
+fn run(config: Config) -> Result<(), Fatal> {
+    Logging::install(&config)?.make_global();
+    lsm::quiet_panics();
+    rt::allocator::uncounted(quorate::raft::allocate_tables);
+    let listening = Listening::of(&config)?;
+    let http = http::Server::of(&config)?;
+    let (layout, cpus) = embed::placement::of_server(&config);
+    // Each core opens its listeners; this thread writes the pid file.
+    let service = Arc::new(Service::begin(&config, layout.cores + 1)?);
+    // A dedicated thread handles signals. All other threads inherit the blocked mask.
+    let signals = block_signals();
+    announce(&config, layout, &cpus, &listening);
+    if let Some(http) = &http {
+        tracing::info!("HTTP on {http}");
+    }
+    let handshakes = listening.handshakes().cloned();
+    let (node, running) = embed::start(Parts {
+        config,
+        layout,
+        cpus,
+        listening,
+        service: Some(service.clone()),
+    })?;
+    if let Some(http) = http {
+        http.start(node.clone())?;
+    }
+    service.write_pid_file();
+    service.step();
+    let signalled = move || {
+        while wait_for_signal(&signals) == libc::SIGHUP {
+            // SIGHUP reloads the TLS files. Without TLS it is ignored, as in Redis.
+            handshakes.iter().for_each(Handshakes::reload);
+        }
+        tracing::info!("received a signal: shutting down");
+        node.stop();
+    };
+    let waiting = std::thread::Builder::new().name("signals".into());
+    let waiting = waiting.spawn(signalled);
+    waiting.map_err(|error| {
+        Fatal::Setup(format!("cannot start the signal handler thread: {error}"))
+    })?;
+    running.wait()?;
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Logs the startup summary.
+fn announce(config: &Config, layout: Layout, cpus: &[usize], listening: &Listening) {
+    tracing::info!("quorate {VERSION} on {listening}");
+    let raft = if layout.dedicated {
+        "one dedicated to Raft"
+    } else {
+        "Raft shares the first"
+    };
+    let pinned = if cpus.is_empty() {
+        "not pinned".to_string()
+    } else {
+        format!("pinned to {cpus:?}")
+    };
+    match (layout.cores, layout.shards) {
+        (1, _) => tracing::info!("1 core, 1 shard, {pinned}"),
+        (cores, shards) => tracing::info!("{cores} cores ({raft}), {shards} shards, {pinned}"),
+    }
+    tracing::info!(
+        "durability {}, consistency {}",
+        config.durability(),
+        config.consistency()
+    );
+    tracing::info!("data in {}", config.dir().display());
+    for notice in config.notices() {
+        tracing::warn!("{notice}");
+    }
+}
+
+/// Blocks SIGTERM, SIGINT and SIGHUP, so that only [`wait_for_signal`] receives them.
+fn block_signals() -> libc::sigset_t {
+    // SAFETY: the set is made by sigemptyset before it is used; only this thread's mask changes.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&mut set);
+        libc::sigaddset(&mut set, libc::SIGTERM);
+        libc::sigaddset(&mut set, libc::SIGINT);
+        libc::sigaddset(&mut set, libc::SIGHUP);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &set, std::ptr::null_mut());
+        set
+    }
+}
+
+/// Blocks until a signal arrives, and returns its number.
+fn wait_for_signal(set: &libc::sigset_t) -> i32 {
+    let mut signal = 0;
+    // SAFETY: the set was made by `block_signals`; the signal's number is written to a local.
+    unsafe { libc::sigwait(set, &mut signal) };
+    signal
+}

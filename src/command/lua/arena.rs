@@ -1,0 +1,455 @@
+//! Lua's memory: a region for each engine, at a multiple of 4 GiB.
+//!
+//! Lua hashes only the lower 32 bits of an address, and `guard.h` prints every address as if it were in the first
+//! region. So a script cannot tell which region it runs in.
+//!
+//! The allocator keeps all its state at the start of the region. A copy of the region (an image) therefore captures the
+//! whole VM, and restoring it puts every value at its old address. This makes everything deterministic that depends on
+//! addresses (the order of table-valued keys, `tostring`) or on memory usage.
+//!
+//! Small blocks are bump-allocated from pages and have a free list per size class. Larger blocks are runs of pages,
+//! found by first fit. Pages of small blocks are never freed.
+//!
+//! An image fits the first [`PAGES`] pages. A script that needs more has them mapped on demand, and their
+//! bitmap lies outside the region, so that it is not copied with each image.
+
+use std::ffi::c_void;
+use std::ptr::NonNull;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::base::limits::{
+    SCRIPT_ENGINES_MAX, SCRIPT_IDLE_BYTES_MAX, SCRIPT_IMAGE_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX,
+};
+use crate::net::resp::Error;
+
+use super::budget;
+
+/// 64 GiB: far above the low mappings of the program, and far below the kernel's mmap area.
+pub const BASE: usize = 0x10_0000_0000;
+const STRIDE: usize = 1 << 32;
+const PAGE: usize = 4096;
+const PAGES: usize = SCRIPT_IMAGE_BYTES_MAX / PAGE;
+const PAGES_MAX: usize = SCRIPT_MEMORY_BYTES_MAX / PAGE;
+
+/// Size classes of small blocks: steps of 16 bytes up to 512, then four per doubling.
+const LINEAR_CLASSES: usize = 512 / 16;
+const SIZE_CLASSES: usize = LINEAR_CLASSES + 12;
+const SMALL_MAX: usize = PAGE;
+
+/// Pages added to the bump area at a time.
+const BUMP_PAGES: usize = 4;
+
+const _: () = assert!(size_of::<Header>() < PAGE && PAGES.is_multiple_of(64));
+const _: () = assert!(PAGES_MAX.is_multiple_of(64) && PAGES_MAX * PAGE <= u32::MAX as usize);
+
+static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Address space that all engines have mapped.
+pub fn mapped_bytes() -> u64 {
+    MAPPED_BYTES.load(Ordering::Relaxed)
+}
+
+/// The pages after the first [`PAGES`]. None is in use or mapped between scripts.
+struct Extension {
+    pages_mapped: usize,
+    /// Continues [`Header::pages`].
+    pages: [u64; (PAGES_MAX - PAGES) / 64],
+}
+
+static mut EXTENSIONS: [Extension; SCRIPT_ENGINES_MAX] = [const {
+    Extension {
+        pages_mapped: 0,
+        pages: [0; _],
+    }
+}; _];
+
+/// The extension of the region that begins at `start`.
+fn extension<'e>(start: usize) -> &'e mut Extension {
+    // SAFETY: only the holder of that engine's lock gets here, and keeps no reference.
+    unsafe { &mut *std::ptr::addr_of_mut!(EXTENSIONS[(start - BASE) / STRIDE]) }
+}
+
+impl Extension {
+    /// Maps the region up to page `end`.
+    #[cold]
+    fn grow(&mut self, start: usize, end: usize) {
+        let pages = end.next_multiple_of(PAGES).min(PAGES_MAX) - PAGES;
+        let bytes = (pages - self.pages_mapped) * PAGE;
+        if map(start + (PAGES + self.pages_mapped) * PAGE, bytes).is_none() {
+            // Other replicas continue, so failing the script here would diverge from them.
+            tracing::error!(
+                "out of memory: cannot map {} bytes for a script; raise this process' address \
+                 space or overcommit limit, and lower script-max-memory once the node runs",
+                (PAGES + pages) * PAGE
+            );
+            std::process::abort();
+        }
+        self.pages_mapped = pages;
+    }
+
+    fn release(&mut self, start: usize) {
+        let pages = std::mem::take(&mut self.pages_mapped);
+        if pages > 0 {
+            self.pages[..pages / 64].fill(0);
+            let start = std::ptr::with_exposed_provenance_mut(start + PAGES * PAGE);
+            // SAFETY: `grow` mapped it, and no image refers to it.
+            unsafe { libc::munmap(start, pages * PAGE) };
+            MAPPED_BYTES.fetch_sub((pages * PAGE) as u64, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Maps zeroed memory at exactly this address. `None` if it is taken, or the kernel refuses.
+fn map(address: usize, bytes: usize) -> Option<NonNull<c_void>> {
+    let address = std::ptr::with_exposed_provenance_mut::<c_void>(address);
+    let flags =
+        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    // SAFETY: MAP_FIXED_NOREPLACE never replaces an existing mapping.
+    let found = unsafe { libc::mmap(address, bytes, access, flags, -1, 0) };
+    // Old kernels treat the address as a hint.
+    if found != address && found != libc::MAP_FAILED {
+        // SAFETY: the mapping was just created and is not referenced.
+        unsafe { libc::munmap(found, bytes) };
+    }
+    let region = NonNull::new(found).filter(|_| found == address)?;
+    MAPPED_BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
+    Some(region)
+}
+
+/// The allocator's state, at the start of the region. Offsets are in bytes from there; 0 means none.
+#[repr(C)]
+struct Header {
+    /// The head of each size class's free list. A free block holds the offset of the next.
+    free: [u32; SIZE_CLASSES],
+    /// Start and end of the bump area for small blocks.
+    bump: u32,
+    bump_end: u32,
+    /// The page limit, and the high-water mark of used pages.
+    pages_max: u32,
+    pages_touched: u32,
+    /// No page below this index is free.
+    pages_full: u32,
+    /// Whether an allocation has failed.
+    is_full: bool,
+    /// A bit for each page that is in use.
+    pages: [u64; PAGES / 64],
+}
+
+/// One engine's region.
+pub struct Arena(NonNull<Header>);
+
+// SAFETY: the region belongs to the process; the engine's lock guards it.
+unsafe impl Send for Arena {}
+
+impl Arena {
+    /// Maps the region of engine `number`.
+    ///
+    /// # Errors
+    /// The address range is in use.
+    pub fn map(number: usize) -> Result<Arena, Error> {
+        let start = BASE + number * STRIDE;
+        let region = map(start, SCRIPT_IMAGE_BYTES_MAX).ok_or_else(|| {
+            Error::new(format!(
+                "ERR scripts cannot run in this process: the address {start:#x} of their memory is \
+                 taken"
+            ))
+        })?;
+        Ok(Arena(region.cast()))
+    }
+
+    /// The user data pointer for [`allocate`].
+    pub fn start(&self) -> *mut c_void {
+        self.0.as_ptr().cast()
+    }
+
+    fn header(&mut self) -> &mut Header {
+        // SAFETY: the region is mapped, and all zeroes are a valid header.
+        unsafe { self.0.as_mut() }
+    }
+
+    /// Resets the arena to empty.
+    pub fn clear(&mut self) {
+        let header = self.header();
+        *header = Header {
+            free: [0; SIZE_CLASSES],
+            bump: size_of::<Header>().next_multiple_of(16) as u32,
+            bump_end: PAGE as u32,
+            pages_max: PAGES as u32,
+            pages_touched: header.pages_touched,
+            pages_full: 1,
+            is_full: false,
+            pages: [0; PAGES / 64],
+        };
+        header.pages[0] = 1;
+    }
+
+    /// Copies the used part of the region.
+    pub fn copy(&mut self) -> Box<[u8]> {
+        let pages = &self.header().pages;
+        let last = pages.iter().rposition(|word| *word != 0).unwrap_or(0);
+        let used = last * 64 + (64 - pages[last].leading_zeros() as usize);
+        // SAFETY: the region is mapped and at least as long.
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast::<u8>(), used * PAGE).into() }
+    }
+
+    /// Restores an image and limits the script to `bytes` of memory.
+    pub fn restore(&mut self, copy: &[u8], bytes: usize) {
+        let touched = self.header().pages_touched;
+        // SAFETY: an image is no longer than the region and does not overlap it.
+        unsafe {
+            let start = self.0.as_ptr().cast::<u8>();
+            std::ptr::copy_nonoverlapping(copy.as_ptr(), start, copy.len());
+        }
+        let header = self.header();
+        header.pages_max = (bytes / PAGE).min(PAGES_MAX) as u32;
+        header.pages_touched = touched;
+    }
+
+    /// Whether an allocation has failed since the last [`Arena::restore`].
+    pub fn is_full(&mut self) -> bool {
+        self.header().is_full
+    }
+
+    /// Returns memory above the idle size to the OS.
+    pub fn trim(&mut self) {
+        let touched = self.header().pages_touched as usize * PAGE;
+        if touched <= SCRIPT_IDLE_BYTES_MAX {
+            return;
+        }
+        let start = self.header().start();
+        extension(start).release(start);
+        let touched = touched.min(SCRIPT_IMAGE_BYTES_MAX);
+        self.header().pages_touched = (SCRIPT_IDLE_BYTES_MAX / PAGE) as u32;
+        // SAFETY: the range is within the region. Nothing reads it before an image is restored, and memory after the
+        // image is written before it is read.
+        unsafe {
+            let start = self.0.as_ptr().cast::<u8>().add(SCRIPT_IDLE_BYTES_MAX);
+            libc::madvise(
+                start.cast(),
+                touched - SCRIPT_IDLE_BYTES_MAX,
+                libc::MADV_DONTNEED,
+            );
+        }
+    }
+}
+
+/// The smallest size class that fits `bytes`, which is at most [`SMALL_MAX`].
+fn size_class(bytes: usize) -> usize {
+    if bytes <= 512 {
+        return bytes.div_ceil(16) - 1;
+    }
+    let doubling = (bytes - 1).ilog2() as usize;
+    let quarter = (bytes - 1) >> (doubling - 2) & 3;
+    LINEAR_CLASSES + (doubling - 9) * 4 + quarter
+}
+
+/// The block size of a size class.
+fn class_bytes(class: usize) -> usize {
+    match class.checked_sub(LINEAR_CLASSES) {
+        None => (class + 1) * 16,
+        Some(above) => (512 + 128 * (above % 4 + 1)) << (above / 4),
+    }
+}
+
+impl Header {
+    /// The address of its region.
+    fn start(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    fn word(&mut self, offset: u32) -> *mut u32 {
+        let start = std::ptr::from_mut(self).cast::<u8>();
+        // SAFETY: the offset is that of a block in this region, and blocks are 16-byte aligned.
+        unsafe { start.add(offset as usize).cast() }
+    }
+
+    fn put_free(&mut self, offset: u32, class: usize) {
+        let next = self.free[class];
+        // SAFETY: the block is free and has room for a word.
+        unsafe { *self.word(offset) = next };
+        self.free[class] = offset;
+    }
+
+    fn alloc_small(&mut self, class: usize) -> Option<u32> {
+        let offset = self.free[class];
+        if offset != 0 {
+            // SAFETY: every block in the free list was linked by `put_free`.
+            self.free[class] = unsafe { *self.word(offset) };
+            return Some(offset);
+        }
+        let bytes = class_bytes(class) as u32;
+        if self.bump_end - self.bump < bytes {
+            self.refill_bump()?;
+        }
+        let offset = self.bump;
+        self.bump += bytes;
+        Some(offset)
+    }
+
+    /// Allocates a new bump area, and moves the rest of the old one to the free lists.
+    fn refill_bump(&mut self) -> Option<()> {
+        let taken = [BUMP_PAGES, 1]
+            .into_iter()
+            .find_map(|pages| Some((self.alloc_pages(pages)?, pages)));
+        let (first, pages) = taken?;
+        while self.bump_end - self.bump >= 16 {
+            let rest = (self.bump_end - self.bump) as usize;
+            let number = (0..SIZE_CLASSES)
+                .rev()
+                .find(|number| class_bytes(*number) <= rest)?;
+            let offset = self.bump;
+            self.bump += class_bytes(number) as u32;
+            self.put_free(offset, number);
+        }
+        self.bump = (first * PAGE) as u32;
+        self.bump_end = ((first + pages) * PAGE) as u32;
+        Some(())
+    }
+
+    /// The word of the bitmap that has this page.
+    fn bits(&mut self, page: usize) -> &mut u64 {
+        match page.checked_sub(PAGES) {
+            None => &mut self.pages[page / 64],
+            Some(page) => &mut extension(self.start()).pages[page / 64],
+        }
+    }
+
+    fn set_used(&mut self, first: usize, count: usize, used: bool) {
+        let end = first + count;
+        let start = self.start();
+        if used && end > PAGES + extension(start).pages_mapped {
+            extension(start).grow(start, end);
+        }
+        for page in first..end {
+            let bit = 1 << (page % 64);
+            match used {
+                true => *self.bits(page) |= bit,
+                false => *self.bits(page) &= !bit,
+            }
+        }
+        if used {
+            self.pages_touched = self.pages_touched.max(end as u32);
+        } else {
+            self.pages_full = self.pages_full.min(first as u32);
+        }
+    }
+
+    /// The first page in `from..end` whose state equals `used`, or `end` if there is none.
+    fn seek(&mut self, from: usize, end: usize, used: bool) -> usize {
+        let mut page = from;
+        while page < end {
+            let word = match used {
+                true => *self.bits(page),
+                false => !*self.bits(page),
+            };
+            match word >> (page % 64) {
+                0 => page = (page / 64 + 1) * 64,
+                word => return end.min(page + word.trailing_zeros() as usize),
+            }
+        }
+        end
+    }
+
+    fn alloc_pages(&mut self, count: usize) -> Option<usize> {
+        let mut first = self.seek(self.pages_full as usize, PAGES_MAX, false);
+        self.pages_full = first as u32;
+        while first + count <= self.pages_max as usize {
+            let end = self.seek(first, first + count, true);
+            if end == first + count {
+                self.set_used(first, count, true);
+                return Some(first);
+            }
+            budget::spend(budget::version().costs().hole);
+            first = self.seek(end, PAGES_MAX, false);
+        }
+        None
+    }
+
+    fn alloc(&mut self, bytes: usize) -> Option<u32> {
+        let offset = match bytes <= SMALL_MAX {
+            true => self.alloc_small(size_class(bytes)),
+            false => {
+                let first = self.alloc_pages(bytes.div_ceil(PAGE));
+                first.map(|first| (first * PAGE) as u32)
+            }
+        };
+        if offset.is_none() {
+            self.is_full = true;
+        }
+        offset
+    }
+
+    fn dealloc(&mut self, offset: u32, bytes: usize) {
+        match bytes <= SMALL_MAX {
+            true => self.put_free(offset, size_class(bytes)),
+            false => self.set_used(offset as usize / PAGE, bytes.div_ceil(PAGE), false),
+        }
+    }
+
+    /// Resizes a block in place, if possible.
+    fn resize(&mut self, offset: u32, old: usize, new: usize) -> bool {
+        if old <= SMALL_MAX || new <= SMALL_MAX {
+            return old.max(new) <= SMALL_MAX && size_class(old) == size_class(new);
+        }
+        let first = offset as usize / PAGE;
+        let (old, new) = (old.div_ceil(PAGE), new.div_ceil(PAGE));
+        if new <= old {
+            self.set_used(first + new, old - new, false);
+            return true;
+        }
+        let fits = first + new <= self.pages_max as usize
+            && self.seek(first + old, first + new, true) == first + new;
+        if fits {
+            self.set_used(first + old, new - old, true);
+        }
+        fits
+    }
+}
+
+/// Lua's allocator: resizes a block from `old` to `new` bytes, where 0 means no block.
+///
+/// # Safety
+/// `start` is the start of an arena whose engine's lock is held, and `block` came from this function.
+pub unsafe extern "C" fn allocate(
+    start: *mut c_void,
+    block: *mut c_void,
+    old: usize,
+    new: usize,
+) -> *mut c_void {
+    let start = std::ptr::with_exposed_provenance_mut::<u8>(start.addr());
+    // SAFETY: the region is mapped, since Lua runs; its lock is held.
+    let header = unsafe { &mut *start.cast::<Header>() };
+    let offset = block.addr() as u32;
+    if new == 0 {
+        if old > 0 {
+            header.dealloc(offset, old);
+        }
+        return std::ptr::null_mut();
+    }
+    if new > old {
+        // Charge more than the copy, because the garbage collector visits the block later.
+        budget::spend(budget::version().costs().allocation);
+        budget::spend_bytes(new);
+    }
+    if old > 0 && header.resize(offset, old, new) {
+        return block;
+    }
+    let Some(moved) = header.alloc(new) else {
+        // Lua requires that shrinking never fails.
+        if new <= old {
+            return block;
+        }
+        budget::spend_all();
+        return std::ptr::null_mut();
+    };
+    // SAFETY: both blocks are in this region, do not overlap, and are long enough.
+    unsafe {
+        let moved = start.add(moved as usize);
+        if old > 0 {
+            std::ptr::copy_nonoverlapping(block.cast::<u8>(), moved, old.min(new));
+            header.dealloc(offset, old);
+        }
+        moved.cast()
+    }
+}

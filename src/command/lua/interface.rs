@@ -1,0 +1,108 @@
+//! The interface between the Lua engine and the server: inputs, limits and callbacks.
+
+use crate::base::limits::{
+    SCRIPT_MEMORY_BYTES_DEFAULT, SCRIPT_REPLY_BYTES_MAX, SCRIPT_REPLY_BYTES_MIN,
+    SCRIPT_WORK_DEFAULT,
+};
+use crate::net::resp::{Args, Error, Protocol, Reply};
+
+use super::version::Version;
+
+/// The server callbacks of a script. They cannot run other scripts, because a thread runs one at a time.
+pub trait Server {
+    /// `redis.call` and `redis.pcall`: runs a command, and returns its failure as [`Reply::Error`]. `protocol` is set
+    /// by `redis.setresp` and matters to commands whose reply structure depends on it. The engine converts the reply
+    /// types.
+    fn call(&mut self, args: Args<'_>, protocol: Protocol) -> Reply<'static>;
+
+    /// Work of the last call that its reply size does not reflect, such as elements scanned. It must be equal on all
+    /// replicas. It stops a script that calls an expensive command in a loop.
+    fn work(&mut self) -> u64 {
+        0
+    }
+
+    /// `redis.acl_check_cmd`: whether the user may run this command.
+    ///
+    /// # Errors
+    /// The command does not exist.
+    fn may_call(&mut self, args: Args<'_>) -> Result<bool, Error>;
+
+    /// `redis.log`; level 0 to 3: debug, verbose, notice, warning.
+    fn log(&mut self, level: u8, text: &[u8]);
+}
+
+/// A script's resource limits, which are equal on all replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// The engine version, which defines how work and memory are counted.
+    pub version: Version,
+    pub work: u64,
+    /// Bytes of Lua's memory, garbage included.
+    pub memory_bytes: usize,
+}
+
+impl Limits {
+    /// The limits at cluster version 1, which has no settings for them.
+    pub const V1: Limits = Limits {
+        version: Version::V1,
+        work: 200_000_000,
+        memory_bytes: 64 * 1024 * 1024,
+    };
+
+    /// The size limit for the script's reply, and for the arguments of one call.
+    pub(super) fn reply_bytes(&self) -> usize {
+        let bytes = self.memory_bytes.saturating_mul(2);
+        bytes.clamp(SCRIPT_REPLY_BYTES_MIN, SCRIPT_REPLY_BYTES_MAX)
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits {
+            version: Version::default(),
+            work: SCRIPT_WORK_DEFAULT,
+            memory_bytes: SCRIPT_MEMORY_BYTES_DEFAULT,
+        }
+    }
+}
+
+/// The input of one script run.
+#[derive(Debug, Clone, Copy)]
+pub struct Input<'i> {
+    pub keys: &'i [&'i [u8]],
+    pub args: &'i [&'i [u8]],
+    /// The seed of `math.random`.
+    pub seed: u64,
+    /// The protocol of the reply. Some reply types exist only in RESP3.
+    pub protocol: Protocol,
+    pub limits: Limits,
+}
+
+/// The flags that a script (`#!lua flags=..`) or a function declares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ScriptFlags {
+    /// Whether the first line is `#!lua`. A script without it has the behaviour that predates flags. Always true for a
+    /// function.
+    pub has_shebang: bool,
+    pub no_writes: bool,
+    pub allow_oom: bool,
+    pub allow_stale: bool,
+    pub no_cluster: bool,
+    pub allow_cross_slot_keys: bool,
+}
+
+/// A library's metadata, collected by `FUNCTION LOAD`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Library {
+    pub name: String,
+    /// Sorted by name.
+    pub functions: Vec<Function>,
+}
+
+/// A function of a library.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Function {
+    pub name: String,
+    pub description: Option<String>,
+    pub flags: ScriptFlags,
+}

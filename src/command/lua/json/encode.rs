@@ -1,0 +1,181 @@
+//! `cjson.encode`: serializes Lua values as JSON.
+
+use crate::command::lua::buffer::Buffer;
+use crate::command::lua::ffi::{Kind, Lua};
+use crate::command::lua::number;
+
+use super::{Invalid, Options, options};
+
+/// The nesting depth that fits the thread's stack. It caps `encode_max_depth`.
+const DEPTH_MAX: i32 = 2000;
+
+pub extern "C-unwind" fn encode(lua: Lua) -> i32 {
+    if lua.top() != 1 {
+        lua.fail_argument(1, c"expected 1 argument");
+    }
+    let mut encoder = Encoder {
+        lua,
+        options: *options(lua),
+        out: Buffer::new(lua),
+    };
+    lua.push_value(1);
+    encoder.put(0);
+    encoder.out.push_string();
+    1
+}
+
+struct Encoder {
+    lua: Lua,
+    options: Options,
+    out: Buffer,
+}
+
+impl Encoder {
+    /// Appends the value on top of the stack, which stays there.
+    fn put(&mut self, depth: i32) {
+        let lua = self.lua;
+        match lua.kind(-1) {
+            Kind::String => self.put_text(lua.bytes(-1).unwrap_or_default()),
+            Kind::Number => self.put_number(lua.number(-1)),
+            Kind::Boolean if lua.is_true(-1) => self.out.put(b"true"),
+            Kind::Boolean => self.out.put(b"false"),
+            Kind::Nil => self.out.put(b"null"),
+            Kind::Pointer if lua.pointer(-1).is_null() => self.out.put(b"null"),
+            Kind::Table => self.put_table(depth + 1),
+            _ => self.fail(-1, b": type not supported"),
+        }
+    }
+
+    fn fail(&self, index: i32, reason: &[u8]) -> ! {
+        let lua = self.lua;
+        let name = lua.kind(index).name();
+        lua.push_where(1);
+        lua.push_bytes(b"Cannot serialise ");
+        lua.push_bytes(name.as_bytes());
+        lua.push_bytes(reason);
+        lua.concat(4);
+        lua.raise()
+    }
+
+    fn put_table(&mut self, depth: i32) {
+        let lua = self.lua;
+        let max = self.options.encode_depth.min(DEPTH_MAX);
+        if depth > max || lua.check_stack(10) == 0 {
+            lua.fail_with(format!("Cannot serialise, excessive nesting ({depth})"));
+        }
+        match self.array_length() {
+            length @ 1.. => {
+                self.out.put_byte(b'[');
+                for at in 1..=length {
+                    if at > 1 {
+                        self.out.put_byte(b',');
+                    }
+                    lua.raw_get_at(-1, at);
+                    self.put(depth);
+                    lua.pop(1);
+                }
+                self.out.put_byte(b']');
+            }
+            _ => self.put_object(depth),
+        }
+    }
+
+    /// The length of the table on top of the stack, or -1 if it must be encoded as an object.
+    fn array_length(&self) -> i32 {
+        let lua = self.lua;
+        let (mut items, mut max) = (0i32, 0i32);
+        lua.push_nil();
+        while lua.next(-2) != 0 {
+            let key = match lua.kind(-2) {
+                Kind::Number => lua.number(-2),
+                _ => 0.0,
+            };
+            if key < 1.0 || key.floor() != key {
+                lua.pop(2);
+                return -1;
+            }
+            if key > max.into() {
+                max = number::truncate_i32(key);
+            }
+            items += 1;
+            lua.pop(1);
+        }
+        let options = &self.options;
+        let is_sparse = options.sparse_ratio > 0
+            && i64::from(max) > i64::from(items) * i64::from(options.sparse_ratio)
+            && max > options.sparse_safe;
+        match is_sparse {
+            false => max,
+            true if options.sparse_convert => -1,
+            true => self.fail(-1, b": excessively sparse array"),
+        }
+    }
+
+    fn put_object(&mut self, depth: i32) {
+        let lua = self.lua;
+        let mut is_first = true;
+        self.out.put_byte(b'{');
+        lua.push_nil();
+        while lua.next(-2) != 0 {
+            if !is_first {
+                self.out.put_byte(b',');
+            }
+            is_first = false;
+            match lua.kind(-2) {
+                Kind::Number => {
+                    self.out.put_byte(b'"');
+                    self.put_number(lua.number(-2));
+                    self.out.put_byte(b'"');
+                }
+                Kind::String => self.put_text(lua.bytes(-2).unwrap_or_default()),
+                _ => self.fail(-2, b": table key must be a number or string"),
+            }
+            self.out.put_byte(b':');
+            self.put(depth);
+            lua.pop(1);
+        }
+        self.out.put_byte(b'}');
+    }
+
+    fn put_number(&mut self, number: f64) {
+        if !number.is_finite() {
+            match self.options.encode_invalid {
+                Invalid::Refused => {
+                    self.lua.push_number(number);
+                    self.fail(-1, b": must not be NaN or Inf");
+                }
+                Invalid::Null => return self.out.put(b"null"),
+                Invalid::Named if number.is_nan() => return self.out.put(b"nan"),
+                Invalid::Named => {}
+            }
+        }
+        let text = number::Text::new(number, self.options.precision);
+        self.out.put(text.bytes());
+    }
+
+    fn put_text(&mut self, text: &[u8]) {
+        self.out.put_byte(b'"');
+        let mut rest = text;
+        let is_plain = |byte: &u8| !matches!(byte, 0..=31 | b'"' | b'/' | b'\\' | 127);
+        while let Some(at) = rest.iter().position(|byte| !is_plain(byte)) {
+            self.out.put(&rest[..at]);
+            match rest[at] {
+                byte @ (b'"' | b'/' | b'\\') => self.out.put(&[b'\\', byte]),
+                8 => self.out.put(b"\\b"),
+                b'\t' => self.out.put(b"\\t"),
+                b'\n' => self.out.put(b"\\n"),
+                12 => self.out.put(b"\\f"),
+                b'\r' => self.out.put(b"\\r"),
+                byte => {
+                    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+                    let digits = [digit(byte >> 4), digit(byte & 15)];
+                    self.out.put(b"\\u00");
+                    self.out.put(&digits);
+                }
+            }
+            rest = &rest[at + 1..];
+        }
+        self.out.put(rest);
+        self.out.put_byte(b'"');
+    }
+}

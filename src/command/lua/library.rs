@@ -1,0 +1,278 @@
+//! Loads function libraries and records the functions that they register.
+//!
+//! The registrations are tables on the stack of the library's image. Every call starts from that image, so it does not
+//! see what earlier calls stored in the library's variables. In Redis it does, and that state differs between nodes.
+
+use crate::net::resp::Error;
+
+use super::errors::{self, Failure, raise};
+use super::ffi::{GLOBALS, Kind, Lua, upvalue_index};
+use super::interface::{Function, Library, ScriptFlags};
+use super::shebang::{BAD_NAME, is_name};
+use super::{budget, redis, run};
+
+/// Stack offsets of a library's tables from `engine::stack::SCRIPT`, which holds the functions by name.
+const DESCRIPTIONS: i32 = 1;
+const FLAGS: i32 = 2;
+/// The metatable that gives functions access to all globals at run time.
+const METATABLE: i32 = 3;
+
+const FLAG_NAMES: [&[u8]; 5] = [
+    b"no-writes",
+    b"allow-oom",
+    b"allow-stale",
+    b"no-cluster",
+    b"allow-cross-slot-keys",
+];
+
+/// Puts the tables on the stack that are filled while a library loads.
+pub fn push_tables(lua: Lua) {
+    for _ in 0..=FLAGS {
+        lua.new_table(0, 0);
+    }
+}
+
+/// Pushes the restricted globals that a library has while it loads. The registration tables must be on top of the
+/// stack.
+pub fn push_loader(lua: Lua) {
+    let tables = lua.top() - FLAGS;
+    lua.new_table(0, 1);
+    lua.new_table(0, 0);
+    redis::add_loading(lua);
+    lua.push_bytes(b"register_function");
+    for table in tables..=tables + FLAGS {
+        lua.push_value(table);
+    }
+    lua.push_function(register, FLAGS + 1);
+    lua.raw_set(-3);
+    super::setup::refuse_unknown(lua);
+    super::setup::set_api(lua, lua.top() - 1);
+    super::setup::refuse_unknown(lua);
+}
+
+/// `redis.register_function(name, callback)`, or with a table of named arguments.
+extern "C-unwind" fn register(lua: Lua) -> i32 {
+    if run::current().is_some() {
+        raise(
+            lua,
+            "ERR redis.register_function can only be called on FUNCTION LOAD command",
+        );
+    }
+    // Name, callback, description and flags are pushed after the arguments.
+    let first = lua.top() + 1;
+    match lua.top() {
+        1 => read_named(lua, first),
+        2 => read_positional(lua),
+        _ => raise(
+            lua,
+            "ERR wrong number of arguments to redis.register_function",
+        ),
+    }
+    let name = lua.bytes(first).unwrap_or_default();
+    if !is_name(name) {
+        raise(lua, BAD_NAME);
+    }
+    if lua.kind(first + 2) == Kind::Number {
+        // Converts the number to a string in place.
+        lua.bytes(first + 2);
+    }
+    lua.push_value(first);
+    lua.raw_get(upvalue_index(1));
+    if lua.kind(-1) != Kind::Nil {
+        raise(lua, "ERR Function already exists in the library");
+    }
+    for (table, value) in [(1, 1), (2, 2), (3, 3)] {
+        lua.push_value(first);
+        lua.push_value(first + value);
+        lua.raw_set(upvalue_index(table));
+    }
+    0
+}
+
+fn read_positional(lua: Lua) {
+    if lua.bytes(1).is_none() {
+        raise(
+            lua,
+            "ERR first argument to redis.register_function must be a string",
+        );
+    }
+    if lua.kind(2) != Kind::Function {
+        raise(
+            lua,
+            "ERR second argument to redis.register_function must be a function",
+        );
+    }
+    lua.push_value(1);
+    lua.push_value(2);
+    lua.push_nil();
+    lua.push_number(0.0);
+}
+
+fn read_named(lua: Lua, first: i32) {
+    if lua.kind(1) != Kind::Table {
+        raise(
+            lua,
+            "ERR calling redis.register_function with a single argument is only applicable to Lua \
+             table (representing named arguments).",
+        );
+    }
+    for _ in 0..3 {
+        lua.push_nil();
+    }
+    lua.push_number(0.0);
+    lua.push_nil();
+    while lua.next(1) != 0 {
+        if !matches!(lua.kind(-2), Kind::String | Kind::Number) {
+            raise(
+                lua,
+                "ERR named argument key given to redis.register_function is not a string",
+            );
+        }
+        // Copy the key: converting a number to a string in place would break the traversal.
+        lua.push_value(-2);
+        let key = lua.bytes(-1).unwrap_or_default();
+        let is = |name: &str| key.eq_ignore_ascii_case(name.as_bytes());
+        lua.push_value(-2);
+        let is_text = matches!(lua.kind(-1), Kind::String | Kind::Number);
+        if is("function_name") {
+            if !is_text {
+                raise(
+                    lua,
+                    "ERR function_name argument given to redis.register_function must be a string",
+                );
+            }
+            lua.replace(first);
+        } else if is("callback") {
+            if lua.kind(-1) != Kind::Function {
+                raise(
+                    lua,
+                    "ERR callback argument given to redis.register_function must be a function",
+                );
+            }
+            lua.replace(first + 1);
+        } else if is("description") {
+            if !is_text {
+                raise(
+                    lua,
+                    "ERR description argument given to redis.register_function must be a string",
+                );
+            }
+            lua.replace(first + 2);
+        } else if is("flags") {
+            let flags = read_flags(lua);
+            lua.pop(1);
+            lua.push_number(flags);
+            lua.replace(first + 3);
+        } else {
+            raise(lua, "ERR unknown argument given to redis.register_function");
+        }
+        lua.pop(2);
+    }
+    if lua.kind(first) == Kind::Nil {
+        raise(
+            lua,
+            "ERR redis.register_function must get a function name argument",
+        );
+    }
+    if lua.kind(first + 1) == Kind::Nil {
+        raise(
+            lua,
+            "ERR redis.register_function must get a callback argument",
+        );
+    }
+}
+
+/// The flags in the table on top of the stack, a bit for each.
+fn read_flags(lua: Lua) -> f64 {
+    if lua.kind(-1) != Kind::Table {
+        raise(
+            lua,
+            "ERR flags argument to redis.register_function must be a table representing function flags",
+        );
+    }
+    let mut flags = 0;
+    for at in 1.. {
+        lua.raw_get_at(-1, at);
+        let name = match lua.kind(-1) {
+            Kind::Nil => break,
+            Kind::String => lua.bytes(-1).unwrap_or_default(),
+            _ => b"",
+        };
+        let number = FLAG_NAMES
+            .iter()
+            .position(|flag| name.eq_ignore_ascii_case(flag));
+        match number {
+            Some(number) => flags |= 1 << number,
+            None => raise(lua, "ERR unknown flag given"),
+        }
+        lua.pop(1);
+    }
+    lua.pop(1);
+    flags.into()
+}
+
+/// Runs a library's body. Its registrations stay in the tables that start at stack index `tables`.
+///
+/// # Errors
+/// The library fails to compile or run, or registers nothing. The messages are Redis'.
+pub fn load(lua: Lua, tables: i32, name: String, body: &[u8]) -> Result<Library, Error> {
+    let top = lua.top();
+    if !lua.load(body, c"@user_function") {
+        let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+        return Err(Error::new(format!("ERR Error compiling function: {text}")));
+    }
+    if lua.pcall(0, 0, 0) != 0 {
+        let text = match Failure::read(lua, lua.top()) {
+            _ if budget::is_spent() => "FUNCTION LOAD timeout".to_string(),
+            Failure::Raised { text, .. } => text,
+            Failure::Broken(text) => format!("ERR {text}"),
+        };
+        return Err(Error::new(format!(
+            "ERR Error registering functions: {text}"
+        )));
+    }
+    // From now on its functions have all globals.
+    lua.push_value(GLOBALS);
+    lua.push_value(tables + METATABLE);
+    lua.set_metatable(-2);
+    let functions = read(lua, tables);
+    lua.set_top(top);
+    if functions.is_empty() {
+        return Err(Error::fixed("ERR No functions registered"));
+    }
+    Ok(Library { name, functions })
+}
+
+/// Reads the registered functions without allocating in Lua.
+fn read(lua: Lua, tables: i32) -> Vec<Function> {
+    let mut functions = Vec::new();
+    let top = lua.top();
+    lua.push_nil();
+    while lua.next(tables) != 0 {
+        let push_entry = |table| {
+            lua.push_value(top + 1);
+            lua.raw_get(tables + table);
+        };
+        push_entry(DESCRIPTIONS);
+        let description = lua.bytes(-1).map(errors::lossy);
+        push_entry(FLAGS);
+        let bits = lua.number(-1) as u32;
+        let mut flags = ScriptFlags {
+            has_shebang: true,
+            ..ScriptFlags::default()
+        };
+        for (number, flag) in FLAG_NAMES.iter().enumerate() {
+            if bits >> number & 1 == 1 {
+                flags.set(flag);
+            }
+        }
+        functions.push(Function {
+            name: errors::lossy(lua.bytes(top + 1).unwrap_or_default()),
+            description,
+            flags,
+        });
+        lua.set_top(top + 1);
+    }
+    functions.sort_by(|a, b| a.name.cmp(&b.name));
+    functions
+}

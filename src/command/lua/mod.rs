@@ -1,0 +1,155 @@
+//! Deterministic Lua 5.1 scripting: a script's result depends only on its inputs.
+//!
+//! Invariants
+//! - Equal inputs and equal replies from the [`Server`] give the same reply and the same calls, on every machine of the
+//!   same architecture, whatever ran before.
+//! - Every script terminates: its work is metered, and it is stopped at the limit.
+//! - No script can crash the process, exceed its memory limit, or leave state for a later script.
+//!
+//! Executing commands and storing scripts and libraries are outside this module.
+
+mod activity;
+mod arena;
+mod base;
+mod bits;
+mod budget;
+mod buffer;
+mod bytecode;
+mod cache;
+mod call_sites;
+mod engine;
+mod errors;
+mod ffi;
+mod interface;
+mod json;
+mod library;
+mod msgpack;
+mod number;
+mod packing;
+mod pattern;
+mod random;
+mod redis;
+mod reply;
+mod run;
+mod setup;
+mod shebang;
+mod strings;
+#[cfg(test)]
+mod tests;
+mod version;
+
+use crate::net::resp::{Error, Reply};
+
+pub use activity::{is_busy, warn_after_ms};
+pub use arena::mapped_bytes;
+use cache::Key;
+pub use call_sites::CallSite;
+use engine::{Base, stack};
+use ffi::Lua;
+pub use interface::{Function, Input, Library, Limits, ScriptFlags, Server};
+pub use version::Version;
+
+fn base(version: Version, is_library: bool) -> Base {
+    Base {
+        version,
+        is_library,
+    }
+}
+
+/// Checks a script's shebang and syntax.
+///
+/// # Errors
+/// Redis' messages, such as `ERR Error compiling script (new function): user_script:1: ..`.
+pub fn check(source: &[u8], version: Version) -> Result<ScriptFlags, Error> {
+    let (flags, body) = shebang::of_script(source)?;
+    engine::with(|engine| engine.build_image(base(version, false), |lua| compile(lua, body)))?;
+    Ok(flags)
+}
+
+/// Every command that a script can call. `None` if static analysis cannot determine them, or the script does not
+/// compile.
+pub fn calls_of(source: &[u8], version: Version) -> Option<Vec<CallSite>> {
+    let (_, body) = shebang::of_script(source).ok()?;
+    let dump = |lua| compile(lua, body).map(|()| lua.dump());
+    let (_, dump) = engine::with(|engine| engine.build_image(base(version, false), dump)).ok()?;
+    call_sites::of(&bytecode::read(&dump)?)
+}
+
+/// Runs the body of an `EVAL`. `sha` is its SHA-1 in hex, which is the cache key and the script's name in errors.
+pub fn run(sha: &str, source: &[u8], input: &Input<'_>, server: &mut dyn Server) -> Reply<'static> {
+    let key = Key {
+        base: base(input.limits.version, false),
+        name: sha.as_bytes(),
+        source: &[],
+    };
+    let add = |lua| compile(lua, shebang::of_script(source)?.1);
+    let reply = engine::with(|engine| engine.run(key, sha, input, server, add));
+    reply.unwrap_or_else(Reply::Error)
+}
+
+/// Loads a function library: `#!lua name=mylib`, followed by code that calls `redis.register_function`.
+///
+/// # Errors
+/// An invalid library, with Redis' messages.
+pub fn load_library(source: &[u8], version: Version) -> Result<Library, Error> {
+    engine::with(|engine| {
+        if let Some((known_version, known, loaded)) = &engine.last_loaded
+            && (*known_version, &**known) == (version, source)
+        {
+            return loaded.clone();
+        }
+        let made = engine.build_image(base(version, true), |lua| load(lua, source));
+        let loaded = made.map(|(_, library)| library);
+        let is_cached = source.len() <= version.source_bytes_max();
+        engine.last_loaded = is_cached.then(|| (version, source.into(), loaded.clone()));
+        loaded
+    })
+}
+
+/// Calls a function of a library, whose `source` has been through [`load_library`].
+pub fn call_function(
+    library: &str,
+    source: &[u8],
+    function: &[u8],
+    input: &Input<'_>,
+    server: &mut dyn Server,
+) -> Reply<'static> {
+    let key = Key {
+        base: base(input.limits.version, true),
+        name: library.as_bytes(),
+        source,
+    };
+    let name = errors::lossy(function);
+    let add = |lua| load(lua, source).map(drop);
+    let reply = engine::with(|engine| engine.run(key, &name, input, server, add));
+    reply.unwrap_or_else(Reply::Error)
+}
+
+/// Puts a compiled script on the stack.
+fn compile(lua: Lua, body: &[u8]) -> Result<(), Error> {
+    check_length(body)?;
+    if lua.load(body, c"@user_script") {
+        return Ok(());
+    }
+    let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+    Err(Error::new(format!(
+        "ERR Error compiling script (new function): {text}"
+    )))
+}
+
+fn load(lua: Lua, source: &[u8]) -> Result<Library, Error> {
+    check_length(source)?;
+    let (name, body) = shebang::of_library(source)?;
+    library::load(lua, stack::SCRIPT, name, body)
+}
+
+fn check_length(source: &[u8]) -> Result<(), Error> {
+    let bytes_max = budget::version().source_bytes_max();
+    match source.len() <= bytes_max {
+        true => Ok(()),
+        false => Err(Error::new(format!(
+            "ERR a script may have {bytes_max} bytes, this one has {}",
+            source.len()
+        ))),
+    }
+}

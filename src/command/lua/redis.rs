@@ -1,0 +1,299 @@
+//! The table `redis`.
+
+use sha1::{Digest, Sha1};
+
+use crate::net::resp::{Args, Error, Protocol, Reply, Span, format_double};
+
+use super::errors::{push as push_error, raise};
+use super::ffi::{Function, Kind, Lua};
+use super::run::{self, Run};
+use super::{activity, budget, reply};
+
+/// The fixed work charged per call: roughly the dispatch overhead.
+const CALL_WORK: u64 = 500;
+
+/// Calls between two checks of the clock, since a command may take far longer than it is charged for.
+const CALLS_PER_TICK: u64 = 8;
+
+/// The API available to both scripts and functions.
+pub const FUNCTIONS: [(&str, Function); 8] = [
+    ("acl_check_cmd", may_call),
+    ("call", call),
+    ("error_reply", error_reply),
+    ("pcall", pcall),
+    ("set_repl", set_replication),
+    ("setresp", set_protocol),
+    ("sha1hex", sha1_hex),
+    ("status_reply", status_reply),
+];
+
+/// The API available only to scripts: debugger stubs, and `replicate_commands`, which is always on.
+pub const FOR_SCRIPTS: [(&str, Function); 3] = [
+    ("breakpoint", breakpoint),
+    ("debug", debug),
+    ("replicate_commands", replicate_commands),
+];
+
+const CONSTANTS: [(&str, f64); 5] = [
+    ("REPL_NONE", 0.0),
+    ("REPL_AOF", 1.0),
+    ("REPL_SLAVE", 2.0),
+    ("REPL_REPLICA", 2.0),
+    ("REPL_ALL", 3.0),
+];
+
+const LEVELS: [(&str, f64); 4] = [
+    ("LOG_DEBUG", 0.0),
+    ("LOG_VERBOSE", 1.0),
+    ("LOG_NOTICE", 2.0),
+    ("LOG_WARNING", 3.0),
+];
+
+/// Adds the API that is available while a library loads to the table on top of the stack.
+pub fn add_loading(lua: Lua) {
+    super::setup::add(lua, &[("log", log)]);
+    add_numbers(lua, &LEVELS);
+    let (version, number) = budget::version().redis_version();
+    add_numbers(lua, &[("REDIS_VERSION_NUM", number.into())]);
+    lua.push_bytes(version.as_bytes());
+    lua.set_field(-2, c"REDIS_VERSION");
+}
+
+/// Like [`add_loading`], plus the replication constants.
+pub fn add_shared(lua: Lua) {
+    add_loading(lua);
+    add_numbers(lua, &CONSTANTS);
+}
+
+fn add_numbers(lua: Lua, numbers: &[(&str, f64)]) {
+    for (name, number) in numbers {
+        lua.push_bytes(name.as_bytes());
+        lua.push_number(*number);
+        lua.raw_set(-3);
+    }
+}
+
+/// The current run. Raises an error if there is none.
+fn current<'r>(lua: Lua) -> &'r mut Run<'static> {
+    match run::current() {
+        Some(run) => run,
+        None => raise(
+            lua,
+            "ERR redis.call can only be called inside a script invocation",
+        ),
+    }
+}
+
+/// Copies a command's arguments into the run. Numbers are formatted at full precision.
+fn take_arguments(lua: Lua, run: &mut Run<'_>) -> Result<(), &'static str> {
+    run.arguments.clear();
+    run.spans.clear();
+    let count = lua.top();
+    if count == 0 {
+        return Err("ERR Please specify at least one argument for this redis lib call");
+    }
+    for index in 1..=count {
+        let start = run.arguments.len();
+        match lua.kind(index) {
+            Kind::Number => put_number(&mut run.arguments, lua.number(index)),
+            Kind::String => {
+                let bytes = lua.bytes(index).unwrap_or_default();
+                if start + bytes.len() > run.input.limits.reply_bytes() {
+                    return Err("ERR the arguments of this command are too long");
+                }
+                run.arguments.extend_from_slice(bytes);
+            }
+            _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
+        }
+        run.spans.push(Span {
+            start: start as u32,
+            end: run.arguments.len() as u32,
+        });
+    }
+    budget::spend(CALL_WORK);
+    budget::spend_bytes(run.arguments.len());
+    Ok(())
+}
+
+fn put_number(out: &mut Vec<u8>, number: f64) {
+    if number.is_nan() {
+        let sign: &[u8] = if number.is_sign_negative() {
+            b"-nan"
+        } else {
+            b"nan"
+        };
+        return out.extend_from_slice(sign);
+    }
+    match number as i64 {
+        integer if integer as f64 == number && integer.unsigned_abs() < 1 << 53 => {
+            out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+        }
+        _ => out.extend_from_slice(format_double(number).as_bytes()),
+    }
+}
+
+/// Runs the command and pushes its reply. Returns whether the reply is an error.
+fn call_server(lua: Lua) -> bool {
+    let run = current(lua);
+    if let Err(text) = take_arguments(lua, run) {
+        push_error(lua, text.as_bytes());
+        return true;
+    }
+    lua.set_top(0);
+    run.reply = run
+        .server
+        .call(Args::new(&run.arguments, &run.spans), run.protocol);
+    budget::spend(run.server.work());
+    run.calls += 1;
+    if run.calls.is_multiple_of(CALLS_PER_TICK) {
+        activity::tick();
+    }
+    reply::push(lua, &run.reply, run.protocol);
+    let is_error = match &run.reply {
+        Reply::Error(_) => true,
+        Reply::Raw(bytes) => bytes.first() == Some(&b'-'),
+        _ => false,
+    };
+    if is_error {
+        lua.push_boolean(true);
+        lua.set_field(-2, c"ignore_error_stats_update");
+    }
+    is_error
+}
+
+extern "C-unwind" fn call(lua: Lua) -> i32 {
+    match call_server(lua) {
+        true => lua.raise(),
+        false => 1,
+    }
+}
+
+extern "C-unwind" fn pcall(lua: Lua) -> i32 {
+    call_server(lua);
+    1
+}
+
+extern "C-unwind" fn may_call(lua: Lua) -> i32 {
+    let run = current(lua);
+    if let Err(text) = take_arguments(lua, run) {
+        raise(lua, text);
+    }
+    match run.server.may_call(Args::new(&run.arguments, &run.spans)) {
+        Ok(may) => lua.push_boolean(may),
+        Err(error) => {
+            run.reply = error.into();
+            if let Reply::Error(Error(text)) = &run.reply {
+                raise(lua, text);
+            }
+        }
+    }
+    1
+}
+
+extern "C-unwind" fn log(lua: Lua) -> i32 {
+    let count = lua.top();
+    if count < 2 {
+        raise(lua, "ERR redis.log() requires two arguments or more.");
+    }
+    if lua.is_number(1) == 0 {
+        raise(lua, "ERR First argument must be a number (log level).");
+    }
+    let level = lua.number(1) as i32;
+    if !(0..=3).contains(&level) {
+        raise(lua, "ERR Invalid debug level.");
+    }
+    let Some(run) = run::current() else { return 0 };
+    run.arguments.clear();
+    for index in 2..=count {
+        if index > 2 {
+            run.arguments.push(b' ');
+        }
+        let bytes = lua.bytes(index).unwrap_or_default();
+        if run.arguments.len() + bytes.len() > run.input.limits.reply_bytes() {
+            break;
+        }
+        run.arguments.extend_from_slice(bytes);
+    }
+    budget::spend(CALL_WORK);
+    budget::spend_bytes(run.arguments.len());
+    run.server.log(level as u8, &run.arguments);
+    0
+}
+
+extern "C-unwind" fn sha1_hex(lua: Lua) -> i32 {
+    if lua.top() != 1 {
+        raise(lua, "ERR wrong number of arguments");
+    }
+    let bytes = lua.bytes(1).unwrap_or_default();
+    // About 2 ns per byte.
+    budget::spend(bytes.len() as u64 / 2);
+    let mut digits = [0; 40];
+    for (pair, byte) in digits.chunks_exact_mut(2).zip(Sha1::digest(bytes)) {
+        let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+        pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
+    }
+    lua.push_bytes(&digits);
+    1
+}
+
+extern "C-unwind" fn error_reply(lua: Lua) -> i32 {
+    if lua.top() != 1 || lua.kind(1) != Kind::String {
+        push_error(lua, b"ERR wrong number or type of arguments");
+        return 1;
+    }
+    let text = lua.bytes(1).unwrap_or_default();
+    push_error(lua, text.strip_prefix(b"-").unwrap_or(text));
+    1
+}
+
+extern "C-unwind" fn status_reply(lua: Lua) -> i32 {
+    if lua.top() != 1 || lua.kind(1) != Kind::String {
+        push_error(lua, b"ERR wrong number or type of arguments");
+        return 1;
+    }
+    lua.new_table(0, 1);
+    lua.push_value(1);
+    lua.set_field(-2, c"ok");
+    1
+}
+
+extern "C-unwind" fn set_protocol(lua: Lua) -> i32 {
+    if lua.top() != 1 {
+        raise(lua, "ERR redis.setresp() requires one argument.");
+    }
+    let protocol = match lua.number(1) as i32 {
+        2 => Protocol::Resp2,
+        3 => Protocol::Resp3,
+        _ => raise(lua, "ERR RESP version must be 2 or 3."),
+    };
+    current(lua).protocol = protocol;
+    0
+}
+
+/// Only validates its argument: a script's writes always reach every node.
+extern "C-unwind" fn set_replication(lua: Lua) -> i32 {
+    if lua.top() != 1 {
+        raise(lua, "ERR redis.set_repl() requires one argument.");
+    }
+    if lua.number(1) as i32 & !3 != 0 {
+        raise(
+            lua,
+            "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        );
+    }
+    0
+}
+
+extern "C-unwind" fn replicate_commands(lua: Lua) -> i32 {
+    lua.push_boolean(true);
+    1
+}
+
+extern "C-unwind" fn breakpoint(lua: Lua) -> i32 {
+    lua.push_boolean(false);
+    1
+}
+
+extern "C-unwind" fn debug(_: Lua) -> i32 {
+    0
+}

@@ -1,0 +1,336 @@
+//! Converts between replies and Lua values, by Redis' rules.
+
+use crate::base::limits::SCRIPT_REPLY_DEPTH_MAX;
+use crate::net::resp::{Error, Protocol, Reply, Token, format_double, parse_double, parse_int};
+
+use super::engine::stack;
+use super::ffi::{Kind, Lua};
+use super::interface::Input;
+use super::number::truncate_i64;
+
+/// Table fields with a special meaning. Their names are on the stack of every image, so that a result can be read
+/// without allocating.
+pub const FIELDS: [&str; 11] = [
+    "err",
+    "ok",
+    "double",
+    "big_number",
+    "verbatim_string",
+    "format",
+    "string",
+    "map",
+    "set",
+    "source",
+    "line",
+];
+
+/// Pushes the value of a field. Safe outside a protected call.
+pub fn push_field(lua: Lua, table: i32, name: &str) -> Kind {
+    let number = FIELDS.iter().position(|field| *field == name);
+    lua.push_value(stack::FIELDS + number.unwrap_or(0) as i32);
+    lua.raw_get(table);
+    lua.kind(-1)
+}
+
+/// Converts a script's result to a reply. `script` is the protocol set by `redis.setresp`.
+pub fn read(lua: Lua, index: i32, script: Protocol, input: &Input<'_>) -> Reply<'static> {
+    let bytes_max = input.limits.reply_bytes();
+    let mut reader = Reader {
+        lua,
+        script,
+        client: input.protocol,
+        bytes_left: bytes_max,
+    };
+    lua.set_top(index);
+    match reader.take(SCRIPT_REPLY_DEPTH_MAX) {
+        Some(reply) => reply,
+        None => Error::new(format!(
+            "ERR the script's reply has more than {bytes_max} bytes"
+        ))
+        .into(),
+    }
+}
+
+struct Reader {
+    lua: Lua,
+    script: Protocol,
+    client: Protocol,
+    bytes_left: usize,
+}
+
+impl Reader {
+    /// Pops and converts the top value. `None` if the reply exceeds its size limit.
+    fn take(&mut self, depth: usize) -> Option<Reply<'static>> {
+        let lua = self.lua;
+        let index = lua.top();
+        self.count(size_of::<Reply<'_>>())?;
+        let reply = match lua.kind(index) {
+            Kind::String => {
+                let bytes = lua.bytes(index).unwrap_or_default();
+                self.count(bytes.len())?;
+                Reply::bulk_owned(bytes)
+            }
+            Kind::Boolean if self.script == Protocol::Resp3 => Reply::Bool(lua.is_true(index)),
+            Kind::Boolean if lua.is_true(index) => Reply::Int(1),
+            Kind::Number => Reply::Int(truncate_i64(lua.number(index))),
+            Kind::Table if depth == 0 || lua.check_stack(8) == 0 => {
+                Error::fixed("ERR reached lua stack limit").into()
+            }
+            Kind::Table => self.table(index, depth - 1)?,
+            _ => Reply::Null,
+        };
+        lua.set_top(index - 1);
+        Some(reply)
+    }
+
+    fn count(&mut self, bytes: usize) -> Option<()> {
+        self.bytes_left = self.bytes_left.checked_sub(bytes)?;
+        Some(())
+    }
+
+    /// The bytes of a field that is a string.
+    fn text<'s>(&mut self, table: i32, name: &str) -> Option<&'s [u8]> {
+        let is_text = push_field(self.lua, table, name) == Kind::String;
+        let text = self.lua.bytes(-1).filter(|_| is_text);
+        self.lua.pop(1);
+        text
+    }
+
+    fn table(&mut self, index: i32, depth: usize) -> Option<Reply<'static>> {
+        let lua = self.lua;
+        // Allocation overhead.
+        self.count(64)?;
+        if let Some(text) = self.text(index, "err") {
+            self.count(text.len())?;
+            return Some(Error::new(String::from_utf8_lossy(text)).into());
+        }
+        if let Some(text) = self.text(index, "ok") {
+            self.count(text.len())?;
+            return Some(match text {
+                b"OK" => Reply::Ok,
+                text => encoded(b"+", &one_line(text)),
+            });
+        }
+        if push_field(lua, index, "double") == Kind::Number {
+            return Some(Reply::Double(lua.number(-1)));
+        }
+        lua.pop(1);
+        if let Some(text) = self.text(index, "big_number") {
+            self.count(text.len())?;
+            return Some(match self.client {
+                Protocol::Resp2 => Reply::bulk_owned(one_line(text)),
+                Protocol::Resp3 => encoded(b"(", &one_line(text)),
+            });
+        }
+        if push_field(lua, index, "verbatim_string") == Kind::Table {
+            let inner = lua.top();
+            let parts = (self.text(inner, "format"), self.text(inner, "string"));
+            if let (Some(format), Some(text)) = parts {
+                self.count(text.len())?;
+                return Some(self.verbatim(format, text));
+            }
+        }
+        lua.set_top(index);
+        if push_field(lua, index, "map") == Kind::Table {
+            return self.pairs(depth, true).map(Reply::Map);
+        }
+        lua.set_top(index);
+        if push_field(lua, index, "set") == Kind::Table {
+            return self.pairs(depth, false).map(Reply::Set);
+        }
+        lua.set_top(index);
+        self.items(index, depth).map(Reply::Array)
+    }
+
+    fn verbatim(&self, format: &[u8], text: &[u8]) -> Reply<'static> {
+        if self.client == Protocol::Resp2 {
+            return Reply::bulk_owned(text);
+        }
+        let mut bytes = format!("={}\r\n", text.len() + 4).into_bytes();
+        bytes.extend((0..3).map(|at| format.get(at).copied().unwrap_or(0)));
+        bytes.push(b':');
+        bytes.extend_from_slice(text);
+        bytes.extend_from_slice(b"\r\n");
+        Reply::Raw(bytes.into())
+    }
+
+    /// The keys of the table on top of the stack, each followed by its value if `with_values`.
+    fn pairs(&mut self, depth: usize, with_values: bool) -> Option<Vec<Reply<'static>>> {
+        let lua = self.lua;
+        let table = lua.top();
+        let mut items = Vec::new();
+        lua.push_nil();
+        while lua.next(table) != 0 {
+            let value = lua.top();
+            lua.push_value(value - 1);
+            items.push(self.take(depth)?);
+            if with_values {
+                items.push(self.take(depth)?);
+            } else {
+                lua.pop(1);
+            }
+        }
+        Some(items)
+    }
+
+    fn items(&mut self, table: i32, depth: usize) -> Option<Vec<Reply<'static>>> {
+        let mut items = Vec::new();
+        for at in 1.. {
+            self.lua.raw_get_at(table, at);
+            if self.lua.kind(-1) == Kind::Nil {
+                break;
+            }
+            items.push(self.take(depth)?);
+        }
+        Some(items)
+    }
+}
+
+fn one_line(text: &[u8]) -> Vec<u8> {
+    let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    let bytes = text.iter();
+    bytes
+        .map(|byte| if is_end(byte) { b' ' } else { *byte })
+        .collect()
+}
+
+fn encoded(kind: &[u8], text: &[u8]) -> Reply<'static> {
+    Reply::Raw([kind, text, b"\r\n"].concat().into())
+}
+
+/// Pushes a command's reply as a Lua value. Must run in a protected call.
+pub fn push(lua: Lua, reply: &Reply<'_>, protocol: Protocol) {
+    if lua.check_stack(6) == 0 {
+        lua.fail("stack overflow");
+    }
+    let resp3 = protocol == Protocol::Resp3;
+    match reply {
+        Reply::Ok => push_pair(lua, "ok", |lua| lua.push_bytes(b"OK")),
+        Reply::Simple(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text.as_bytes())),
+        Reply::Int(value) => lua.push_number(*value as f64),
+        Reply::Bulk(bytes) => lua.push_bytes(bytes),
+        Reply::Shared(bytes) => lua.push_bytes(bytes),
+        Reply::BulkInt(value) => lua.push_bytes(itoa::Buffer::new().format(*value).as_bytes()),
+        Reply::Double(value) if resp3 => push_pair(lua, "double", |lua| lua.push_number(*value)),
+        Reply::Double(value) => push_text(lua, format_double(*value)),
+        Reply::Bool(value) if resp3 => lua.push_boolean(*value),
+        Reply::Bool(value) => lua.push_number(f64::from(u8::from(*value))),
+        Reply::Null | Reply::NullArray if resp3 => lua.push_nil(),
+        Reply::Null | Reply::NullArray => lua.push_boolean(false),
+        Reply::Set(items) if resp3 => push_pair(lua, "set", |lua| {
+            lua.new_table(0, 0);
+            for item in items {
+                push(lua, item, protocol);
+                lua.push_boolean(true);
+                lua.set(-3);
+            }
+        }),
+        Reply::Map(items) if resp3 => push_pair(lua, "map", |lua| {
+            lua.new_table(0, 0);
+            for pair in items.chunks_exact(2) {
+                push(lua, &pair[0], protocol);
+                push(lua, &pair[1], protocol);
+                lua.set(-3);
+            }
+        }),
+        Reply::Array(items) | Reply::Set(items) | Reply::Map(items) | Reply::Push(items) => {
+            let is_null = |item| matches!(item, &Reply::Null | &Reply::NullArray);
+            let has_holes = resp3 && items.iter().any(is_null);
+            push_items(lua, items.iter(), has_holes, |lua, item| {
+                push(lua, item, protocol);
+            });
+        }
+        Reply::Verbatim(text) if resp3 => push_verbatim(lua, b"txt", text.as_bytes()),
+        Reply::Verbatim(text) => lua.push_bytes(text.as_bytes()),
+        Reply::Error(error) => super::errors::push(lua, error.0.as_bytes()),
+        Reply::Raw(bytes) => {
+            let mut rest = &bytes[..];
+            push_encoded(lua, &mut rest);
+        }
+    }
+}
+
+/// Pushes a table with one field.
+fn push_pair(lua: Lua, name: &str, push_value: impl FnOnce(Lua)) {
+    lua.new_table(0, 1);
+    lua.push_bytes(name.as_bytes());
+    push_value(lua);
+    lua.raw_set(-3);
+}
+
+fn push_text(lua: Lua, text: String) {
+    lua.push_bytes(text.as_bytes());
+}
+
+fn push_verbatim(lua: Lua, format: &[u8], text: &[u8]) {
+    push_pair(lua, "verbatim_string", |lua| {
+        lua.new_table(0, 0);
+        for (name, value) in [("string", text), ("format", format)] {
+            lua.push_bytes(name.as_bytes());
+            lua.push_bytes(value);
+            lua.raw_set(-3);
+        }
+    });
+}
+
+/// Pushes an array with the capacity that appending the items one by one would give, because `#` on a table with holes
+/// depends on it. If some items are nil, the table is really grown that way.
+pub fn push_items<I: ExactSizeIterator>(
+    lua: Lua,
+    items: I,
+    has_holes: bool,
+    mut push: impl FnMut(Lua, I::Item),
+) {
+    let capacity = match items.len() {
+        0 => 0,
+        _ if has_holes => 0,
+        count => count.next_power_of_two(),
+    };
+    lua.new_table(i32::try_from(capacity).unwrap_or(0), 0);
+    for (at, item) in (1..).zip(items) {
+        push(lua, item);
+        lua.raw_set_at(-2, at);
+    }
+}
+
+/// Pushes an already encoded reply as a Lua value. Truncated or unknown input becomes nil.
+fn push_encoded(lua: Lua, rest: &mut &[u8]) {
+    if rest.is_empty() || lua.check_stack(6) == 0 {
+        return lua.push_nil();
+    }
+    match Token::take(rest).unwrap_or(Token::Unknown) {
+        Token::Status(text) => push_pair(lua, "ok", |lua| lua.push_bytes(text)),
+        Token::Error(text) => super::errors::push(lua, text),
+        Token::Int(text) => lua.push_number(parse_int(text).unwrap_or(0) as f64),
+        Token::BigNumber(text) => push_pair(lua, "big_number", |lua| lua.push_bytes(text)),
+        Token::Bool(value) => lua.push_boolean(value),
+        Token::Double(text) => push_pair(lua, "double", |lua| {
+            lua.push_number(parse_double(text).unwrap_or(f64::NAN));
+        }),
+        Token::NullBulk | Token::NullArray => lua.push_boolean(false),
+        Token::Verbatim(text) if text.len() >= 4 => push_verbatim(lua, &text[..3], &text[4..]),
+        Token::Bulk(text) | Token::Verbatim(text) => lua.push_bytes(text),
+        Token::Array(count) | Token::Push(count) => {
+            push_items(lua, 0..count.min(rest.len()), true, |lua, _| {
+                push_encoded(lua, rest)
+            });
+        }
+        Token::Set(count) => push_pair(lua, "set", |lua| {
+            lua.new_table(0, 0);
+            for _ in 0..count.min(rest.len()) {
+                push_encoded(lua, rest);
+                lua.push_boolean(true);
+                lua.set(-3);
+            }
+        }),
+        Token::Map(count) => push_pair(lua, "map", |lua| {
+            lua.new_table(0, 0);
+            for _ in 0..count.min(rest.len()) {
+                push_encoded(lua, rest);
+                push_encoded(lua, rest);
+                lua.set(-3);
+            }
+        }),
+        Token::Null | Token::Unknown => lua.push_nil(),
+    }
+}

@@ -1,0 +1,243 @@
+//! Builds the sandbox: Lua's libraries without the unsafe functions, plus Redis' libraries, all read-only.
+
+use crate::net::resp::Error;
+
+use super::ffi::{
+    Function, GLOBALS, Kind, Lua, luaopen_base, luaopen_math, luaopen_string, luaopen_table,
+};
+use super::reply::FIELDS;
+use super::version::Version;
+use super::{
+    base, bits, budget, engine, errors, json, library, msgpack, packing, random, redis, strings,
+};
+
+/// These globals read files, write to the terminal, or could run code during garbage collection.
+const REMOVED_GLOBALS: [&std::ffi::CStr; 4] = [c"dofile", c"loadfile", c"newproxy", c"print"];
+
+/// The offset of a table's `marked` byte, after `next` and `tt`. It holds the `quorate_locked` bit of `guard.h`.
+const MARKED: usize = 9;
+const LOCKED: u8 = 0x80;
+
+/// Sets up an empty Lua state as the base for all scripts, or for all libraries.
+///
+/// # Errors
+/// Lua raised an error, which means that the build is broken.
+pub fn prepare(lua: Lua, is_library: bool) -> Result<(), Error> {
+    let set_up = match is_library {
+        true => for_libraries,
+        false => for_scripts,
+    };
+    lua.push_function(set_up, 0);
+    match lua.pcall(0, super::ffi::MULTIPLE, 0) {
+        0 => Ok(()),
+        _ => {
+            let text = errors::lossy(lua.bytes(-1).unwrap_or_default());
+            Err(Error::new(format!("ERR Lua cannot be set up: {text}")))
+        }
+    }
+}
+
+/// Sets up the script environment. Its results are the fixed stack of every image (`engine::stack`).
+extern "C-unwind" fn for_scripts(lua: Lua) -> i32 {
+    open_libraries(lua);
+    lua.get_field(GLOBALS, c"redis");
+    add(lua, &redis::FOR_SCRIPTS);
+    lua.pop(1);
+    // Create their slots before the globals are locked.
+    for name in [c"KEYS", c"ARGV"] {
+        lua.new_table(0, 0);
+        lua.set_field(GLOBALS, name);
+    }
+    lua.push_value(GLOBALS);
+    refuse_unknown(lua);
+    lock(lua);
+    lua.pop(1);
+    push_fixtures(lua, engine::push_script);
+    lua.top()
+}
+
+/// Sets up the library environment. A loading library may only register functions, so the globals are an empty table
+/// whose `__index` is swapped after loading.
+extern "C-unwind" fn for_libraries(lua: Lua) -> i32 {
+    open_libraries(lua);
+    lua.push_value(GLOBALS);
+    refuse_unknown(lua);
+    lock(lua);
+    lua.pop(1);
+    push_fixtures(lua, engine::push_function);
+    library::push_tables(lua);
+
+    library::push_loader(lua);
+    push_index(lua);
+    lua.push_value(GLOBALS);
+    push_index(lua);
+    lua.insert(-2);
+    // The run-time metatable stays on the stack; the load-time one is set on the new globals.
+    lua.new_table(0, 0);
+    lua.insert(-2);
+    lua.set_metatable(-2);
+    set_locked(lua, -1, true);
+    lua.replace(GLOBALS);
+    lua.top()
+}
+
+/// Replaces the table on top of the stack with a metatable that has it as `__index`.
+fn push_index(lua: Lua) {
+    lock(lua);
+    lua.new_table(0, 1);
+    lua.insert(-2);
+    lua.set_field(-2, c"__index");
+    set_locked(lua, -1, true);
+}
+
+/// Pushes the error handler, the function that prepares a run, and the field names.
+fn push_fixtures(lua: Lua, prepare: Function) {
+    lua.check_stack(40);
+    lua.push_function(errors::handler, 0);
+    lua.push_function(prepare, 0);
+    for name in FIELDS {
+        lua.push_bytes(name.as_bytes());
+    }
+}
+
+fn open_libraries(lua: Lua) {
+    for open in [
+        luaopen_base as Function,
+        luaopen_table,
+        luaopen_string,
+        luaopen_math,
+    ] {
+        lua.push_function(open, 0);
+        lua.call(0, 0);
+    }
+    lua.push_value(GLOBALS);
+    add(lua, &base::FUNCTIONS);
+    for name in REMOVED_GLOBALS {
+        lua.push_nil();
+        lua.set_field(-2, name);
+    }
+    lua.pop(1);
+    lua.get_field(GLOBALS, c"string");
+    add(lua, &strings::FUNCTIONS);
+    lua.push_nil();
+    lua.set_field(-2, c"dump");
+    lua.pop(1);
+    lua.get_field(GLOBALS, c"math");
+    add(lua, &random::FUNCTIONS);
+    lua.pop(1);
+
+    lua.new_table(0, 0);
+    redis::add_shared(lua);
+    add(lua, &redis::FUNCTIONS);
+    set_api(lua, GLOBALS);
+    if budget::version() != Version::V1 {
+        lua.new_table(0, 1);
+        add(lua, &base::OS);
+        lua.set_field(GLOBALS, c"os");
+    }
+
+    json::new(lua);
+    lua.set_field(GLOBALS, c"cjson");
+    lua.new_table(0, 0);
+    add(lua, &msgpack::FUNCTIONS);
+    for (name, text) in msgpack::METADATA {
+        lua.push_bytes(name.as_bytes());
+        lua.push_bytes(text.as_bytes());
+        lua.raw_set(-3);
+    }
+    lua.set_field(GLOBALS, c"cmsgpack");
+    for (name, functions) in [
+        (c"bit", &bits::FUNCTIONS[..]),
+        (c"struct", &packing::FUNCTIONS),
+    ] {
+        lua.new_table(0, 0);
+        add(lua, functions);
+        lua.set_field(GLOBALS, name);
+    }
+
+    // The string metatable is not reachable from the globals, so lock it separately.
+    lua.push_bytes(b"");
+    lua.get_metatable(-1);
+    lock(lua);
+    lua.pop(2);
+}
+
+/// Pops the table on top of the stack into `globals`, as `redis` and, as Valkey names it, `server`.
+pub fn set_api(lua: Lua, globals: i32) {
+    if budget::version() != Version::V1 {
+        lua.push_value(-1);
+        lua.set_field(globals, c"server");
+    }
+    lua.set_field(globals, c"redis");
+}
+
+/// Adds functions to the table on top of the stack.
+pub fn add(lua: Lua, functions: &[(&str, Function)]) {
+    for (name, function) in functions {
+        lua.push_bytes(name.as_bytes());
+        lua.push_function(*function, 0);
+        lua.raw_set(-3);
+    }
+}
+
+/// Makes the table on top of the stack raise an error when a missing key is read.
+pub fn refuse_unknown(lua: Lua) {
+    extern "C-unwind" fn refuse(lua: Lua) -> i32 {
+        if lua.top() != 2 || lua.bytes(2).is_none() {
+            lua.fail("Second argument to luaProtectedTableError must be a string or number");
+        }
+        lua.push_where(1);
+        lua.push_bytes(b"Script attempted to access nonexistent global variable '");
+        lua.push_value(2);
+        lua.push_bytes(b"'");
+        lua.concat(4);
+        lua.raise()
+    }
+    lua.new_table(0, 0);
+    lua.push_function(refuse, 0);
+    lua.set_field(-2, c"__index");
+    lua.set_metatable(-2);
+}
+
+/// Makes the table on top of the stack read-only, recursively.
+fn lock(lua: Lua) {
+    if lua.kind(-1) != Kind::Table || is_locked(lua, -1) {
+        return;
+    }
+    set_locked(lua, -1, true);
+    lua.check_stack(8);
+    lua.push_nil();
+    while lua.next(-2) != 0 {
+        lock(lua);
+        lua.pop(1);
+    }
+    if lua.get_metatable(-1) != 0 {
+        lock(lua);
+        lua.pop(1);
+    }
+}
+
+fn mark(lua: Lua, table: i32) -> *mut u8 {
+    lua.pointer(table)
+        .cast_mut()
+        .cast::<u8>()
+        .wrapping_add(MARKED)
+}
+
+/// Whether a table is read-only. The value at `table` must be a table.
+pub fn is_locked(lua: Lua, table: i32) -> bool {
+    // SAFETY: the value is a Lua table, which has this byte at this offset; see `guard.h`.
+    unsafe { *mark(lua, table) & LOCKED != 0 }
+}
+
+/// Sets or clears a table's read-only bit. The value at `table` must be a table.
+pub fn set_locked(lua: Lua, table: i32, locked: bool) {
+    // SAFETY: as above.
+    unsafe {
+        let mark = mark(lua, table);
+        match locked {
+            true => *mark |= LOCKED,
+            false => *mark &= !LOCKED,
+        }
+    }
+}

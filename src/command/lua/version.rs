@@ -1,0 +1,81 @@
+//! Versions of the engine. The cluster version at a script's log position selects one.
+//!
+//! Scripts can observe addresses, table order and the point at which a limit stops them. Any change to the
+//! set-up, the allocator, the costs or Lua itself therefore needs a new version; an old one never changes.
+
+use crate::base::compat::{REDIS_VERSION, REDIS_VERSION_NUMBER};
+use crate::base::limits::{SCRIPT_COMPILE_WORK_MAX, SCRIPT_SOURCE_BYTES_MAX};
+
+const _: () = assert!(
+    REDIS_VERSION_NUMBER == 0x07_04_00,
+    "scripts see the announced version: keep 7.4.0 for V2, and add an engine version"
+);
+
+/// A version of the engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum Version {
+    /// Fixed limits; long strings are hashed by a sample of their bytes.
+    V1,
+    /// Adds `server` and `os.clock`; costs are calibrated against Redis.
+    #[default]
+    V2,
+}
+
+/// What operations cost, in units of work.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Costs {
+    /// One instruction of the VM.
+    pub instruction: u64,
+    /// Copying or comparing `n` bytes costs `n >> shift`. The first shift is for sizes that fit the CPU cache.
+    pub byte_shifts: [u32; 2],
+    /// One allocation, including its later collection.
+    pub allocation: u64,
+    /// A new coroutine, which may end before its instructions are counted.
+    pub coroutine: u32,
+    /// Skipping a free page range that is too short.
+    pub hole: u64,
+}
+
+impl Version {
+    pub(super) fn costs(self) -> Costs {
+        match self {
+            Version::V1 => Costs {
+                instruction: 1,
+                byte_shifts: [4, 4],
+                allocation: 8,
+                coroutine: 1000,
+                hole: 0,
+            },
+            Version::V2 => Costs {
+                instruction: 5,
+                byte_shifts: [5, 3],
+                allocation: 40,
+                coroutine: 400,
+                hole: 4,
+            },
+        }
+    }
+
+    /// The work limit for compiling a script or loading a library.
+    pub(super) fn compile_work_max(self) -> u64 {
+        match self {
+            Version::V1 => 200_000_000,
+            Version::V2 => SCRIPT_COMPILE_WORK_MAX,
+        }
+    }
+
+    pub(super) fn source_bytes_max(self) -> usize {
+        match self {
+            Version::V1 => 1024 * 1024,
+            Version::V2 => SCRIPT_SOURCE_BYTES_MAX,
+        }
+    }
+
+    /// `redis.REDIS_VERSION` and `redis.REDIS_VERSION_NUM`.
+    pub(super) fn redis_version(self) -> (&'static str, u32) {
+        match self {
+            Version::V1 => ("7.2.0", 0x07_02_00),
+            Version::V2 => (REDIS_VERSION, REDIS_VERSION_NUMBER),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! A connection's authenticated user, and whether its requests need ACL checks.
+
+use std::sync::Arc;
+
+use crate::data::acl::{DEFAULT, User};
+
+/// The user of a connection.
+#[derive(Debug, Clone, Default)]
+pub struct Login {
+    /// The connection may do everything, so ACL checks are skipped.
+    is_unrestricted: bool,
+    /// An in-process caller, to which no ACL applies.
+    is_internal: bool,
+    /// The client has given a password, or needed none when it connected.
+    is_authenticated: bool,
+    /// When the client logged in, in Unix ms on the leader's clock.
+    since_ms: u64,
+    /// `None` before its first request.
+    user: Option<Arc<User>>,
+}
+
+impl Login {
+    /// The login of in-process calls.
+    pub fn internal() -> Login {
+        Login {
+            is_unrestricted: true,
+            is_internal: true,
+            ..Login::default()
+        }
+    }
+
+    /// Whether requests skip ACL checks.
+    #[inline]
+    pub fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted
+    }
+
+    /// The user, or `None` before the first request.
+    #[inline]
+    pub fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref()
+    }
+
+    /// The user's name. `None` for an in-process caller.
+    pub fn name(&self) -> Option<&[u8]> {
+        match &self.user {
+            Some(user) => Some(user.name()),
+            None => (!self.is_internal).then_some(DEFAULT),
+        }
+    }
+
+    /// Assigns the default user on the first request. That user may still require a password.
+    pub fn start_as_default(&mut self, default: &Arc<User>, now_ms: u64) {
+        (self.is_authenticated, self.since_ms) = (default.is_open(), now_ms);
+        self.update_user(default.clone());
+    }
+
+    /// Logs in as `user`, whose password the client has given.
+    pub fn log_in(&mut self, user: Arc<User>, now_ms: u64) {
+        (self.is_authenticated, self.since_ms) = (true, now_ms);
+        self.update_user(user);
+    }
+
+    /// Whether the client logged in under outdated rules: `user` changed before the login, but this node applied the
+    /// change after it.
+    pub fn used_stale_rules(&self, user: &User) -> bool {
+        let before = self.user.as_ref().map(|user| user.changed_ms());
+        before != Some(user.changed_ms()) && user.changed_ms() < self.since_ms
+    }
+
+    /// Replaces the user's rules with a newer version.
+    pub fn update_user(&mut self, user: Arc<User>) {
+        self.is_unrestricted = !self.needs_auth(&user) && user.is_unrestricted();
+        self.user = Some(user);
+    }
+
+    /// Whether the client must authenticate before it can run commands as `user`.
+    pub fn needs_auth(&self, user: &User) -> bool {
+        !self.is_authenticated && !user.is_open()
+    }
+
+    /// Restores the state of a new connection.
+    pub fn reset(&mut self) {
+        *self = match self.is_internal {
+            true => Login::internal(),
+            false => Login::default(),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::acl::{CommandSet, RuleOptions, RuleTarget, Users};
+
+    const OPTIONS: RuleOptions = RuleOptions {
+        names: |_| Ok(RuleTarget::Commands(CommandSet::NONE)),
+        all_channels: false,
+        keeps_unknown: true,
+    };
+
+    #[test]
+    fn only_an_authenticated_unrestricted_user_skips_acl_checks() {
+        let open = Users::default().default_user().clone();
+        let mut locked = User::clone(&open);
+        locked.apply(b">s3cret", &OPTIONS).unwrap();
+        let locked = Arc::new(locked);
+        let mut login = Login::default();
+        assert!(!login.is_unrestricted() && login.name() == Some(DEFAULT));
+        login.start_as_default(&open, 5);
+        assert!(login.is_unrestricted());
+        // As in Redis, existing connections stay authenticated when a password is set.
+        login.update_user(locked.clone());
+        assert!(login.is_unrestricted());
+        login.reset();
+        login.start_as_default(&locked, 5);
+        assert!(!login.is_unrestricted() && login.needs_auth(&locked));
+        login.update_user(open.clone());
+        assert!(login.is_unrestricted());
+        login.update_user(locked.clone());
+        assert!(!login.is_unrestricted());
+        login.log_in(locked.clone(), 5);
+        assert!(login.is_unrestricted());
+        let alice = |changed_ms| User::new(b"alice", 1, false).changed_at(changed_ms);
+        login.log_in(alice(1).into(), 5);
+        assert!(!login.is_unrestricted() && login.name() == Some(b"alice"));
+        let older = [1, 2, 5, 6].map(|changed_ms| login.used_stale_rules(&alice(changed_ms)));
+        assert_eq!(older, [false, true, false, false]);
+        let mut internal = Login::internal();
+        internal.reset();
+        assert!(internal.is_unrestricted() && internal.name().is_none());
+    }
+}

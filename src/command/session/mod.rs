@@ -1,0 +1,227 @@
+//! One connection's state, independent of its transport: user, protocol, database, transaction, levels and names.
+//!
+//! - It lives on the core that accepted the connection, and no other core sees it.
+//! - It is not replicated: a command carries the parts that it needs.
+//!
+//! Not done here: sockets (`server/`), and which commands change it (`node/`).
+
+mod login;
+mod tracking;
+
+use std::collections::VecDeque;
+
+use crate::net::resp::Protocol;
+
+pub use login::Login;
+pub use tracking::{Redirect, RedirectLookup, Tracking, TrackingMode};
+
+/// The state of a connection between commands.
+#[derive(Debug, Default)]
+pub struct Session {
+    /// `CLIENT ID`: unique in the node, never reused.
+    pub id: u64,
+    pub login: Login,
+    pub protocol: Protocol,
+    pub db: u8,
+    pub name: Vec<u8>,
+    pub library: Vec<u8>,
+    pub library_version: Vec<u8>,
+    pub address: String,
+    pub local_address: String,
+    /// The client connected through the Unix socket.
+    pub is_local: bool,
+    /// Unix time in ms.
+    pub connected_at_ms: u64,
+    pub last_active_ms: u64,
+    /// Name of the last command, for `CLIENT LIST`.
+    pub last_command: &'static str,
+    /// Set by `CLIENT REPLY`.
+    pub reply_mode: ReplyMode,
+    pub transaction: Option<Transaction>,
+    pub watched: Vec<Watched>,
+    /// Bytes of the watched keys, including those whose version is still pending.
+    pub watched_bytes: usize,
+    /// Overrides the server's durability level.
+    pub durability: Option<crate::base::config::Durability>,
+    /// Overrides the server's consistency level.
+    pub consistency: Option<crate::base::config::Consistency>,
+    pub role: Role,
+    pub subscriptions: SubscriptionUsage,
+    pub tracking: Tracking,
+    pub replication: Replication,
+}
+
+/// The options that a connection has set with `REPLCONF`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Replication {
+    /// `capa eof`: the client accepts a snapshot that ends with a marker instead of having a known length.
+    pub supports_eof_mark: bool,
+    /// The listening port that a replica announced.
+    pub port: Option<u16>,
+    /// The RDB version of the Valkey release that the client announced.
+    pub valkey_rdb_version: Option<u16>,
+    /// The client announced a capability that Redis has since 8.0.
+    pub is_redis_8: bool,
+    /// The client announced `capa quorate`. Its announced version is only meant for Valkey.
+    pub is_quorate: bool,
+}
+
+/// The `REPLCONF` option that asks which databases are eventual, and so in no snapshot. Redis refuses it, and release
+/// 1286908 answers `OK`.
+pub const EVENTUAL_DATABASES_QUERY: &str = "quorate-eventual-databases";
+
+/// The connection name of quorate's own tools and console. They cope with a split, so their commands never make
+/// `RAFT SPLIT` require `FORCE`.
+pub const TOOL_NAME: &str = "quorate-tool";
+
+/// The mode of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Role {
+    #[default]
+    Normal,
+    /// Subscribed to channels. In RESP2 most other commands are rejected.
+    Subscriber,
+    /// Receives other clients' commands (`MONITOR`).
+    Monitor,
+    /// Receives a snapshot and then the replication stream. Its commands get no replies.
+    Replica,
+}
+
+/// A connection's subscription counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SubscriptionUsage {
+    pub channels: usize,
+    pub patterns: usize,
+    pub shard_channels: usize,
+    /// Approximate memory used by the subscriptions.
+    pub bytes: usize,
+}
+
+/// A key that a connection watches, with the version it had then.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Watched {
+    pub db: u8,
+    pub version: u64,
+    pub key: Vec<u8>,
+}
+
+/// Which replies a connection gets (`CLIENT REPLY`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// Leave the next reply out.
+    SkipNext,
+}
+
+/// A transaction that is being queued or executed.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// The database of the next queued command: the connection's, or that of the last queued `SELECT`.
+    pub db: u8,
+    /// Commands as mutations, in order.
+    pub queued: VecDeque<Vec<u8>>,
+    /// Bytes queued.
+    pub bytes: usize,
+    /// A command was rejected while queueing, so `EXEC` will abort.
+    pub broken: bool,
+    /// Whether any queued command writes.
+    pub writes: bool,
+    /// Whether any queued command may allocate memory.
+    pub grows: bool,
+    /// Whether any queued command acts on the node or the connection rather than on keys.
+    pub has_session_commands: bool,
+    /// The combined placement of the queued key commands.
+    pub placement: crate::base::slot::Placement,
+    pub progress: ExecPhase,
+}
+
+/// The phase of a transaction. A transaction without session commands is dropped at `EXEC`.
+#[derive(Debug, Default)]
+pub enum ExecPhase {
+    #[default]
+    Queueing,
+    /// `EXEC` was received, and the key commands are in flight.
+    KeysInFlight,
+    /// The encoded reply of the key commands has arrived.
+    KeysReplied(Vec<u8>),
+    /// The session commands are running, interleaved with the key commands' replies. Holds those replies and the offset
+    /// of the next one.
+    SessionCommands(Vec<u8>, usize),
+}
+
+impl Session {
+    /// Restores the state of a new connection (`RESET`), including name and levels.
+    pub fn reset(&mut self) {
+        self.login.reset();
+        self.protocol = Protocol::Resp2;
+        self.db = 0;
+        self.name.clear();
+        self.reply_mode = ReplyMode::On;
+        self.transaction = None;
+        self.unwatch();
+        self.durability = None;
+        self.consistency = None;
+        self.role = Role::Normal;
+        self.subscriptions = SubscriptionUsage::default();
+        self.tracking = Tracking::default();
+        self.replication = Replication::default();
+    }
+
+    /// Whether the next request can take the fast path: the role is normal and no `CLIENT CACHING` is pending.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.role as u8 | u8::from(self.tracking.has_override()) == 0
+    }
+
+    pub fn is_tool(&self) -> bool {
+        self.name == TOOL_NAME.as_bytes()
+    }
+
+    /// Whether the next reply belongs to a transaction's key commands.
+    pub fn awaits_keys(&self) -> bool {
+        let progress = self.transaction.as_ref().map(|one| &one.progress);
+        matches!(progress, Some(ExecPhase::KeysInFlight))
+    }
+
+    /// Stores the reply of a transaction's key commands.
+    pub fn set_keys_reply(&mut self, reply: Vec<u8>) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.progress = ExecPhase::KeysReplied(reply);
+        }
+    }
+
+    /// Whether `EXEC` is in progress.
+    pub fn is_executing(&self) -> bool {
+        let progress = self.transaction.as_ref().map(|one| &one.progress);
+        progress.is_some_and(|progress| !matches!(progress, ExecPhase::Queueing))
+    }
+
+    /// Clears and returns the watched keys.
+    pub fn unwatch(&mut self) -> Vec<Watched> {
+        self.watched_bytes = 0;
+        std::mem::take(&mut self.watched)
+    }
+}
+
+impl Watched {
+    /// The memory that watching `key` takes, here and in the transaction.
+    pub fn bytes_of(key: &[u8]) -> usize {
+        size_of::<Watched>() + key.len()
+    }
+}
+
+impl SubscriptionUsage {
+    /// The overhead of one subscription in its core's tables.
+    const NAME_BYTES: usize = 160;
+
+    pub fn is_any(&self) -> bool {
+        self.channels + self.patterns + self.shard_channels > 0
+    }
+
+    /// The memory that a subscription to `name` takes.
+    pub fn bytes_of(name: &[u8]) -> usize {
+        SubscriptionUsage::NAME_BYTES + name.len()
+    }
+}

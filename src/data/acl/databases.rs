@@ -1,0 +1,46 @@
+//! Valkey's rules for databases: `alldbs`, `resetdbs` and `db=`.
+//!
+//! Every user may use every database. A rule that says so is dropped before it is applied or logged, so nodes of
+//! earlier releases never see it. A rule that excludes a database cannot be enforced and is refused.
+
+use crate::base::limits::DATABASES;
+
+use super::RuleError;
+use super::user::words;
+
+/// Strips database rules from a rule or a parenthesized selector. The result may be empty.
+///
+/// # Errors
+/// A database rule excludes a database, or is malformed.
+pub fn without_databases(rule: &[u8]) -> Result<Vec<u8>, RuleError> {
+    let [b'(', inner @ .., b')'] = rule else {
+        return Ok(match allows_all(rule)? {
+            true => Vec::new(),
+            false => rule.to_vec(),
+        });
+    };
+    let mut kept = Vec::new();
+    for word in words(inner) {
+        if !allows_all(word)? {
+            kept.push(word);
+        }
+    }
+    Ok([b"(", &kept.join(&b' ')[..], b")"].concat())
+}
+
+/// True for a rule that allows every database, false for a rule about something else.
+fn allows_all(rule: &[u8]) -> Result<bool, RuleError> {
+    let rule = rule.to_ascii_lowercase();
+    let list = match &rule[..] {
+        b"alldbs" => return Ok(true),
+        b"resetdbs" => return Err(RuleError::DatabaseRestriction),
+        [b'd', b'b', b'=', list @ ..] => list.split(|byte| *byte == b','),
+        _ => return Ok(false),
+    };
+    let numbers = list.map(|digits| str::from_utf8(digits).ok()?.parse().ok());
+    let numbers: Vec<usize> = numbers.collect::<Option<_>>().ok_or(RuleError::Syntax)?;
+    match (0..DATABASES).all(|db| numbers.contains(&db)) {
+        true => Ok(true),
+        false => Err(RuleError::DatabaseRestriction),
+    }
+}

@@ -1,0 +1,75 @@
+//! Key and channel patterns, with fast paths for literals and for the common form `prefix*`.
+
+use crate::base::glob;
+
+use super::RuleError;
+
+/// A pattern with its text.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    text: Box<[u8]>,
+    form: Form,
+}
+
+#[derive(Debug, Clone)]
+enum Form {
+    /// No special characters.
+    Literal,
+    /// A literal followed by one `*`.
+    Prefix,
+    Glob(Box<glob::Pattern>),
+}
+
+impl Pattern {
+    /// # Errors
+    /// [`RuleError::Syntax`] if the pattern contains whitespace or NUL, or is too long.
+    pub fn new(text: &[u8]) -> Result<Pattern, RuleError> {
+        if has_blanks(text) {
+            return Err(RuleError::Syntax);
+        }
+        let special = text.iter().position(|byte| b"*?[\\".contains(byte));
+        let form = match special {
+            None => Form::Literal,
+            Some(at) if text[at] == b'*' && at + 1 == text.len() => Form::Prefix,
+            Some(_) => {
+                let pattern = glob::Pattern::new(text, false).map_err(|_| RuleError::Syntax)?;
+                Form::Glob(pattern.into())
+            }
+        };
+        Ok(Pattern {
+            text: text.into(),
+            form,
+        })
+    }
+
+    pub fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// The literal part of a prefix pattern.
+    #[inline]
+    fn prefix(&self) -> &[u8] {
+        &self.text[..self.text.len().saturating_sub(1)]
+    }
+
+    /// Whether `name` matches. A match that exceeds the work limit counts as a mismatch.
+    #[inline]
+    pub fn matches(&self, name: &[u8]) -> bool {
+        match &self.form {
+            Form::Prefix => name.starts_with(self.prefix()),
+            Form::Literal => *self.text == *name,
+            Form::Glob(pattern) => pattern.matches(name) == Ok(true),
+        }
+    }
+
+    /// Whether every name with this prefix is known to match.
+    pub fn covers(&self, prefix: &[u8]) -> bool {
+        matches!(self.form, Form::Prefix) && prefix.starts_with(self.prefix())
+    }
+}
+
+/// Whether `text` contains whitespace or NUL, which user names and patterns must not.
+pub(super) fn has_blanks(text: &[u8]) -> bool {
+    // As C's `isspace`.
+    text.iter().any(|byte| matches!(byte, 0 | 9..=13 | b' '))
+}

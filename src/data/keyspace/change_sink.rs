@@ -1,0 +1,238 @@
+//! The change sink: collects a command's changes for listeners.
+//!
+//! The [`WriteHandle`](super::WriteHandle) records a [`Change`] for each requested event, and for no
+//! other. The runner (`command/runner.rs`) drains the sink after each command and passes the changes to
+//! the [`Listener`](crate::command::Listener) with the command and its arguments. To observe changes,
+//! add the events to the listener's filter, `filter`, and handle them in `changed`.
+//!
+//! Invariants
+//! - Exactly the keys whose value, expiry or existence changes are reported, in the order of the
+//!   events. Consecutive changes of a key are one `Created` or `Written`.
+//!   `LPOP` of the last element is `Written`, then `Removed`. An `XADD` that only counts a duplicate reports no key.
+//! - A command that changes more keys than it names is one database-wide event on each shard. So the
+//!   recorded changes are bounded by the length of the command.
+//! - If no event is requested, nothing is recorded.
+//!
+//! Keyspace notifications follow from the event and the command. `name` is Redis' event name for the
+//! command: its own name, with a few exceptions (`SETEX` is `set`, `DECR` is `incrby`, `LMOVE` is
+//! `lpop` of one key and `rpush` of the other, depending on its arguments).
+//!
+//! | event | in Redis |
+//! |---|---|
+//! | `Created` | `new` (class `n`), then as `Written` |
+//! | `Written` | `name`, in the class of the command's group |
+//! | `ExpirySet` | `expire` (class `g`) of `SET` with `EX`, `PX` and the like, `SETEX`, `PSETEX`, `GETEX` and the `EXPIRE` family; nothing for commands that carry an expiry over |
+//! | `ExpiryRemoved` | `persist` (class `g`) |
+//! | `Secondary` | a secondary effect, named by the command, in the class of its group (`XADD` trims: `xtrim`) |
+//! | `Removed` | `del` (class `g`); `rename_from` of `RENAME`, `move_from` of `MOVE`. `LTRIM` and `LREM` that empty the list emit `name` first |
+//! | `Expired` | `expired` (class `x`) |
+//! | `Evicted` | `evicted` (class `e`) |
+//! | `Flushed`, `Swapped` | nothing; client-side caches invalidate the whole database |
+//! | `Missed` | `keymiss` (class `m`) |
+//!
+//! Not done here: keys returning from a loan to another shard, which has already reported them; a
+//! keyspace replaced by another node's checkpoint, which no command causes (`shard/replace.rs`).
+
+use crate::data::value::Text;
+
+use super::propagation::Propagated;
+use super::read_sample::ReadSample;
+
+/// What happened to a key, or to a whole database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event {
+    /// The key was created.
+    Created,
+    /// An existing key's value changed.
+    Written,
+    /// The key's expiry was set or changed.
+    ExpirySet,
+    /// The key's expiry was removed, and its value is unchanged.
+    ExpiryRemoved,
+    /// A secondary effect on the key just written, with its Redis event name.
+    Secondary(&'static str),
+    /// The key was deleted.
+    Removed,
+    /// An expired key was deleted. Readers already saw it as absent.
+    Expired,
+    /// The key was evicted.
+    Evicted,
+    /// All keys of the database were deleted.
+    Flushed,
+    /// The database was swapped with another.
+    Swapped,
+    /// A read did not find the key. Recorded by the runner.
+    Missed,
+}
+
+impl Event {
+    /// The event's bit in [`Events`].
+    const fn bit(self) -> u16 {
+        match self {
+            Event::Created => 1,
+            Event::Written => 1 << 1,
+            Event::ExpirySet => 1 << 2,
+            Event::ExpiryRemoved => 1 << 3,
+            Event::Secondary(_) => 1 << 4,
+            Event::Removed => 1 << 5,
+            Event::Expired => 1 << 6,
+            Event::Flushed => 1 << 7,
+            Event::Swapped => 1 << 8,
+            Event::Missed => 1 << 9,
+            Event::Evicted => 1 << 10,
+        }
+    }
+}
+
+/// A flag in [`Events`] that is not an event: record commands for propagation to Redis replicas.
+const PROPAGATE_BIT: u16 = 1 << 15;
+
+/// A set of events.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Events(u16);
+
+impl Events {
+    pub const NONE: Events = Events(0);
+    pub const ALL: Events = Events(u16::MAX);
+    /// Every change, plus propagation to Redis replicas ([`ChangeSink::propagated`]).
+    pub const PROPAGATED: Events = Events(Events::ALL.0 & !Event::Missed.bit());
+
+    pub const fn of(events: &[Event]) -> Events {
+        let (mut bits, mut at) = (0, 0);
+        while at < events.len() {
+            bits |= events[at].bit();
+            at += 1;
+        }
+        Events(bits)
+    }
+
+    /// These events and one more.
+    pub const fn with(self, event: Event) -> Events {
+        Events(self.0 | Events::of(&[event]).0)
+    }
+
+    #[inline]
+    pub const fn has(self, event: Event) -> bool {
+        self.0 & event.bit() != 0
+    }
+
+    #[inline]
+    pub const fn or(self, others: Events) -> Events {
+        Events(self.0 | others.0)
+    }
+
+    /// This set without propagation to Redis replicas.
+    #[inline]
+    pub const fn without_propagation(self) -> Events {
+        Events(self.0 & !PROPAGATE_BIT)
+    }
+}
+
+/// One event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    pub db: u8,
+    /// Empty for a database-wide event.
+    pub key: Text,
+    pub event: Event,
+}
+
+/// The changes since the sink was last drained.
+#[derive(Debug, Default)]
+pub struct ChangeSink {
+    filter: Events,
+    changes: Vec<Change>,
+    /// A sample of the keys read, for the leader's eviction policy.
+    pub reads: ReadSample,
+    /// The commands to propagate to Redis replicas.
+    pub propagated: Propagated,
+    /// List elements, or blocks of 256 bytes of a bitmap, that the last search compared: a script is charged for them.
+    pub scanned: usize,
+}
+
+impl ChangeSink {
+    /// Selects the events to record.
+    #[inline]
+    pub fn set_filter(&mut self, events: Events) {
+        self.filter = events;
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Drains the recorded changes.
+    pub fn take(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Whether the filter includes `event`.
+    #[inline]
+    pub fn wants(&self, event: Event) -> bool {
+        self.filter.has(event)
+    }
+
+    /// The changes recorded since the last drain.
+    pub fn changes(&self) -> &[Change] {
+        &self.changes
+    }
+
+    /// Whether the runner must also record key misses or propagate commands.
+    #[inline]
+    pub fn wants_misses_or_propagation(&self) -> bool {
+        self.filter.0 & (PROPAGATE_BIT | Event::Missed.bit()) != 0
+    }
+
+    /// Whether commands are propagated to Redis replicas.
+    pub fn propagates(&self) -> bool {
+        self.filter.0 & PROPAGATE_BIT != 0
+    }
+
+    /// Records key misses, ahead of the command's changes.
+    pub fn record_misses(&mut self, db: u8, keys: Vec<Text>) {
+        let missed = keys.into_iter().map(|key| Change {
+            db,
+            key,
+            event: Event::Missed,
+        });
+        self.changes.splice(..0, missed);
+    }
+
+    /// Records a key event if the filter includes it.
+    #[inline]
+    pub(super) fn record(&mut self, event: Event, db: u8, key: &[u8]) {
+        if self.filter.has(event) {
+            self.push(event, db, key);
+        }
+    }
+
+    /// Records an overwrite. An expired key is reported as expired, then created.
+    #[inline]
+    pub(super) fn record_overwrite(&mut self, db: u8, key: &[u8], was_expired: bool) {
+        if was_expired {
+            self.record(Event::Expired, db, key);
+            self.record(Event::Created, db, key);
+        } else {
+            self.record(Event::Written, db, key);
+        }
+    }
+
+    /// Records a database-wide event if the filter includes it.
+    pub(super) fn record_database_event(&mut self, event: Event, db: u8) {
+        self.record(event, db, b"");
+    }
+
+    #[cold]
+    fn push(&mut self, event: Event, db: u8, key: &[u8]) {
+        let is_repeat = event == Event::Written
+            && self.changes.last().is_some_and(|last| {
+                let is_same = last.db == db && last.key == *key;
+                is_same && matches!(last.event, Event::Created | Event::Written)
+            });
+        if !is_repeat {
+            let key = Text::key(key);
+            self.changes.push(Change { db, key, event });
+        }
+    }
+}

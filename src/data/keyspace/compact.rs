@@ -1,0 +1,137 @@
+//! Active defragmentation: moves entries out of sparse pages, so that the allocator can release them.
+//!
+//! Replacing values with ones of another size leaves holes that cannot be reused. Compaction does not change the
+//! keyspace's content.
+
+use crate::base::limits::DATABASES;
+
+use super::Keyspace;
+
+/// A pass is worthwhile only if it moves more than one in this many entries.
+const VISITS_PER_MOVE_MAX: usize = 64;
+
+/// The pause after a pass that moved almost nothing.
+const COMPACTION_PAUSE_MS: u64 = 10_000;
+
+/// The progress of the current pass.
+#[derive(Debug, Default)]
+pub struct Compaction {
+    db: usize,
+    segment: usize,
+    /// Counted over the current pass through all databases.
+    visited: usize,
+    moved: usize,
+    paused_until_ms: u64,
+}
+
+impl Keyspace {
+    /// Visits the next `segments` table segments and reallocates the entries whose address `is_sparse`. Runs at most
+    /// once per millisecond, and pauses after a pass that moved almost nothing.
+    pub fn compact(
+        &mut self,
+        compaction: &mut Compaction,
+        now_ms: u64,
+        mut segments: usize,
+        is_sparse: impl Fn(*const u8) -> bool,
+    ) {
+        if now_ms < compaction.paused_until_ms {
+            return;
+        }
+        compaction.paused_until_ms = now_ms + 1;
+        while compaction.db < DATABASES {
+            let database = self.db_mut(compaction.db);
+            let (mut visited, mut moved, mut grown) = (0, 0, 0);
+            let exists = database
+                .table
+                .for_each_in_segment(compaction.segment, |mut slot| {
+                    visited += 1;
+                    let before = slot.view().address();
+                    grown += slot.change(|entry| entry.defrag(&is_sparse));
+                    moved += usize::from(slot.view().address() != before);
+                });
+            database.add_heap_bytes(grown);
+            compaction.visited += visited;
+            compaction.moved += moved;
+            if exists {
+                compaction.segment += 1;
+                segments -= 1;
+                if segments == 0 {
+                    return;
+                }
+                continue;
+            }
+            (compaction.db, compaction.segment) = (compaction.db + 1, 0);
+        }
+        let is_worth_it = compaction.moved > compaction.visited / VISITS_PER_MOVE_MAX;
+        let pause_ms = if is_worth_it { 1 } else { COMPACTION_PAUSE_MS };
+        *compaction = Compaction {
+            paused_until_ms: now_ms + pause_ms,
+            ..Compaction::default()
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::data::value::{EncodingLimits, Hash, Kind, List, Text, Value};
+
+    fn filled() -> Keyspace {
+        let mut keyspace = Keyspace::new(3);
+        for number in 0..5000u64 {
+            let text = number.to_string().repeat(1 + number as usize % 7 * 100);
+            let value = match number % 5 {
+                0 => {
+                    let mut list = List::default();
+                    (0..number % 300).for_each(|_| list.push_back(text.as_bytes()));
+                    list.push_back(b"last");
+                    list.into_value()
+                }
+                1 => {
+                    let mut hash = Hash::default();
+                    hash.insert(b"field", text.as_bytes(), &EncodingLimits::default());
+                    hash.into_value()
+                }
+                _ => Value::String(Text::value(text.as_bytes())),
+            };
+            let database = keyspace.db_mut(number as usize % 3);
+            let expiry = [0, u64::MAX >> 1][number as usize % 2];
+            database.set(format!("key {number}").as_bytes(), value, expiry, number);
+        }
+        keyspace
+    }
+
+    #[test]
+    fn compaction_preserves_the_content() {
+        let mut keyspace = filled();
+        let before = keyspace.digest();
+        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
+        for round in 0..100 {
+            keyspace.compact(&mut compaction, round as u64, 2, |at| {
+                checks.set(checks.get() + 1);
+                (at as usize >> 4) % 3 == round % 3
+            });
+            keyspace.check_bytes();
+        }
+        assert!(checks.get() > 20_000 && keyspace.digest() == before);
+    }
+
+    #[test]
+    fn compaction_pauses_after_a_pass_that_moves_nothing() {
+        let mut keyspace = filled();
+        let (checks, mut compaction) = (Cell::new(0), Compaction::default());
+        let mut run = |now_ms| {
+            checks.set(0);
+            keyspace.compact(&mut compaction, now_ms, 100, |_| {
+                checks.set(checks.get() + 1);
+                false
+            });
+            checks.get()
+        };
+        assert!((5000..20_000).contains(&run(1)));
+        assert_eq!(run(COMPACTION_PAUSE_MS), 0);
+        assert!(run(COMPACTION_PAUSE_MS + 1) >= 5000);
+    }
+}

@@ -1,0 +1,566 @@
+//! One database of one shard.
+
+use std::cell::Cell;
+
+use crate::base::limits::EXPIRE_RETRY_MS;
+use crate::base::slot::slot_of;
+use crate::data::value::{Hash, Kind, Text};
+
+use super::access::{AccessTracker, AccessTracking};
+use super::capture::Capture;
+use super::dirty_keys::DirtyKeys;
+use super::entry::{Entry, EntryMeta, EntryRef};
+use super::expiry::{Due, ExpiryIndex};
+use super::table::{Hash64, Slot, Table};
+use super::tombstones::{Tombstones, expired_version, later};
+
+/// Keys with their values, expiries and versions.
+pub struct Database {
+    hits: Cell<u64>,
+    misses: Cell<u64>,
+    seed: u64,
+    pub(super) table: Table,
+    /// Keys that have an expiry.
+    volatile: usize,
+    /// Bytes allocated for entries, including out-of-line values.
+    pub(super) heap_bytes: usize,
+    /// Hashes with at least one field that expires.
+    pub(super) volatile_hashes: usize,
+    /// Fields of hashes that were removed at their expiry.
+    expired_fields: Cell<u64>,
+    /// Cached scripts that an `EVAL` in this database displaced.
+    pub evicted_scripts: Cell<u64>,
+    expiry: ExpiryIndex,
+    pub(super) accesses: AccessTracker,
+    pub(super) tombstones: Tombstones,
+    /// The keys changed since the last checkpoint.
+    pub(super) dirty_keys: DirtyKeys,
+    /// The running capture, if any. Every change to the table must notify it.
+    pub(super) capture: Option<Box<Capture>>,
+}
+
+impl Database {
+    /// An empty database.
+    pub fn new(seed: u64) -> Self {
+        Database {
+            hits: Cell::new(0),
+            misses: Cell::new(0),
+            seed,
+            table: Table::new(seed),
+            volatile: 0,
+            volatile_hashes: 0,
+            expired_fields: Cell::new(0),
+            evicted_scripts: Cell::new(0),
+            heap_bytes: 0,
+            expiry: ExpiryIndex::default(),
+            accesses: AccessTracker::default(),
+            tombstones: Tombstones::default(),
+            dirty_keys: DirtyKeys::default(),
+            capture: None,
+        }
+    }
+
+    /// An empty database with the same seed, statistics and access tracking.
+    pub(super) fn empty_like(&self) -> Self {
+        let mut next = Database {
+            hits: self.hits.clone(),
+            misses: self.misses.clone(),
+            expired_fields: self.expired_fields.clone(),
+            evicted_scripts: self.evicted_scripts.clone(),
+            ..Database::new(self.seed)
+        };
+        next.record_accesses(self.accesses.tracking());
+        next
+    }
+
+    /// The number of keys, including expired ones not yet removed (as Redis' `DBSIZE`).
+    pub fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    /// Keys with an expiry.
+    pub fn volatile(&self) -> usize {
+        self.volatile
+    }
+
+    /// Hashes with at least one field that expires.
+    pub fn volatile_hashes(&self) -> usize {
+        self.volatile_hashes
+    }
+
+    /// Fields of hashes that were removed at their expiry.
+    pub fn expired_fields(&self) -> u64 {
+        self.expired_fields.get()
+    }
+
+    pub fn count_expired_fields(&self, count: usize) {
+        self.expired_fields.update(|before| before + count as u64);
+    }
+
+    /// The table, for scans and walks. Entries may be past their expiry.
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Returns the entry of `key` unless it is absent or expired at `now_ms`. Counts a keyspace hit or miss. O(1).
+    #[inline]
+    pub fn get(&self, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
+        let found = self.peek(key, now_ms);
+        let count = match found {
+            Some(_) => &self.hits,
+            None => &self.misses,
+        };
+        count.set(count.get() + 1);
+        found
+    }
+
+    /// Like [`Database::get`], but counts no hit or miss, as for the lookups of writes. O(1).
+    #[inline]
+    pub fn peek(&self, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
+        let found = self.table.get(self.table.hash(key), key);
+        found.filter(|entry| !entry.is_expired(now_ms))
+    }
+
+    /// Sets the access tracking mode, initially [`AccessTracking::Off`]. Existing clocks are retained. O(1).
+    pub fn record_accesses(&mut self, tracking: AccessTracking) {
+        self.accesses.set_tracking(tracking);
+    }
+
+    /// Whether accesses are tracked.
+    #[inline]
+    pub fn records_accesses(&self) -> bool {
+        !self.accesses.is_off()
+    }
+
+    /// Records a read of `key` if accesses are tracked. Writes record their own accesses. O(1).
+    #[inline]
+    pub fn touch(&mut self, key: &[u8], now_ms: u64) {
+        if !self.accesses.is_off() {
+            let hash = self.table.hash(key);
+            if let Some(mut entry) = self.table.slot(hash, key) {
+                let grown = self.accesses.touch(&mut entry, now_ms);
+                self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+            }
+        }
+    }
+
+    /// Samples up to `count` random entries, only those with an expiry if `volatile`. Returns fewer if the database is
+    /// small or many expiries changed recently. May return duplicates and expired entries.
+    ///
+    /// O(count), plus a few hundred cheap steps if `volatile`.
+    pub fn sample(&self, count: usize, volatile: bool, seed: u64) -> Vec<EntryRef<'_>> {
+        if !volatile {
+            return self.table.sample(count, seed);
+        }
+        let sampled = self.expiry.sample(count, seed);
+        prefetch_due(&self.table, &sampled);
+        let find = |due: &Due| {
+            self.table
+                .find(due.hash, |entry| matches_expiry(entry, due))
+        };
+        sampled.iter().filter_map(find).collect()
+    }
+
+    /// The keyspace hits and misses.
+    pub fn lookups(&self) -> (u64, u64) {
+        (self.hits.get(), self.misses.get())
+    }
+
+    /// Resets the counters (`CONFIG RESETSTAT`).
+    pub fn reset_lookups(&self) {
+        self.hits.set(0);
+        self.misses.set(0);
+        self.expired_fields.set(0);
+        self.evicted_scripts.set(0);
+    }
+
+    /// The memory use of the table, the entries with their values, the expiry index and the dirty keys. O(1).
+    pub fn bytes(&self) -> usize {
+        self.table.bytes() + self.heap_bytes + self.expiry.bytes() + self.dirty_keys.bytes()
+    }
+
+    /// The part of [`Database::bytes`] that entries take, with their keys and values.
+    pub fn entry_bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
+    /// The part of [`Database::bytes`] that the expiry index takes.
+    pub fn expiry_bytes(&self) -> usize {
+        self.expiry.bytes()
+    }
+
+    /// Prepares the entry of `key` for a change: saves its old image for a running capture, then updates its version
+    /// and clock.
+    #[inline]
+    pub(super) fn prepare_write(
+        &mut self,
+        hash: Hash64,
+        key: &[u8],
+        version: u64,
+        now_ms: u64,
+    ) -> Option<Slot<'_>> {
+        let mut entry = self.table.slot(hash, key)?;
+        if let Some(capture) = &mut self.capture {
+            capture.before_change(hash, entry.view());
+        }
+        self.dirty_keys.record_change(hash, entry.view().version());
+        let grown = self.accesses.stamp(&mut entry, version, now_ms);
+        self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        Some(entry)
+    }
+
+    /// The metadata for a new entry.
+    #[inline]
+    pub(super) fn new_meta(&mut self, expires_at_ms: u64, version: u64, now_ms: u64) -> EntryMeta {
+        EntryMeta {
+            version,
+            expires_at_ms,
+            clock: self.accesses.next(None, now_ms),
+        }
+    }
+
+    /// Inserts an entry whose key is absent.
+    pub(super) fn insert(&mut self, hash: Hash64, mut entry: Entry) {
+        let fields = entry.structure_mut::<Hash>();
+        let next_expiry_ms = fields.and_then(|fields| fields.schedule_expiry(false));
+        if let Some(at_ms) = next_expiry_ms {
+            self.volatile_hashes += 1;
+            self.expiry.push(Due { hash, at_ms });
+        }
+        if let Some(capture) = &mut self.capture {
+            capture.on_insert(hash, entry.view());
+        }
+        self.dirty_keys.record_insert(hash, entry.view().version());
+        self.heap_bytes += entry.view().bytes();
+        let expires_at_ms = entry.view().expires_at_ms();
+        self.table.insert_new(hash, entry);
+        self.update_expiry(hash, 0, expires_at_ms);
+    }
+
+    /// Unlinks the entry of `key`, saving its image for a running capture.
+    pub(super) fn unlink(&mut self, key: &[u8]) -> Option<Entry> {
+        let hash = self.table.hash(key);
+        let entry = self.table.remove(hash, key)?;
+        if let Some(capture) = &mut self.capture {
+            capture.before_change(hash, entry.view());
+        }
+        self.heap_bytes -= entry.view().bytes();
+        self.volatile -= usize::from(entry.view().expires_at_ms() != 0);
+        self.volatile_hashes -= usize::from(is_volatile_hash(entry.view()));
+        Some(entry)
+    }
+
+    /// The version of the last deletion in the slot of `key`; 0 = never. Loans carry it in both directions, so that
+    /// [`Database::version_of`] an absent key is the same on every shard.
+    pub fn removed_version(&self, key: &[u8]) -> u64 {
+        self.tombstones.of(slot_of(key))
+    }
+
+    /// Merges another shard's [`Database::removed_version`]. O(1).
+    pub fn merge_removed_version(&mut self, key: &[u8], version: u64) {
+        self.tombstones.merge(slot_of(key), version);
+    }
+
+    /// Inserts an entry with its existing version, for loans and recovery. The key must be absent.
+    pub fn put_entry(&mut self, entry: Entry) {
+        let hash = self.table.hash(entry.view().key());
+        self.insert(hash, entry);
+    }
+
+    /// Takes an entry out for a loan, without changing any version.
+    pub fn take_entry(&mut self, key: &[u8]) -> Option<Entry> {
+        self.unlink(key)
+    }
+
+    /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
+    pub(super) fn clear(&mut self, version: u64) {
+        self.tombstones.clear(version);
+        self.dirty_keys.invalidate();
+        self.volatile = 0;
+        self.volatile_hashes = 0;
+        self.heap_bytes = 0;
+        self.expiry = ExpiryIndex::default();
+        let table = std::mem::replace(&mut self.table, Table::new(self.seed));
+        if let Some(capture) = &mut self.capture {
+            capture.on_flush(table);
+        }
+    }
+
+    /// Records a `SWAPDB`, after which `WATCH` sees every key as changed.
+    pub(super) fn mark_swapped(&mut self, version: u64) {
+        self.tombstones.merge_cleared(version);
+        self.dirty_keys.invalidate();
+    }
+
+    /// The version that `WATCH` compares. It changes when the key is written, created, deleted or expires, but not when
+    /// an expired key is removed.
+    pub fn version_of(&self, key: &[u8], now_ms: u64) -> u64 {
+        let hash = self.table.hash(key);
+        let removed = self.tombstones.of(slot_of(key));
+        match self.table.get(hash, key) {
+            // An entry can predate `cleared_version` only after `SWAPDB`.
+            Some(entry) if !entry.is_expired(now_ms) => {
+                entry.version().max(self.tombstones.cleared_version())
+            }
+            Some(entry) => later(removed, expired_version(entry.version())),
+            None => removed,
+        }
+    }
+
+    /// [`Database::version_of`] in release 1d47c92, where an expired key ignored its slot's tombstone.
+    pub fn legacy_version_of(&self, key: &[u8], now_ms: u64) -> u64 {
+        match self.table.get(self.table.hash(key), key) {
+            Some(entry) if entry.is_expired(now_ms) => expired_version(entry.version()),
+            _ => self.version_of(key, now_ms),
+        }
+    }
+
+    /// Returns keys that have expired, or have expired fields, at `now_ms`. Each item visited costs one unit of
+    /// `budget`; if it reaches 0, more may be due. A key that is not removed is returned again later, since its removal
+    /// may be rejected.
+    pub fn take_due(&mut self, now_ms: u64, budget: &mut usize) -> Vec<Text> {
+        let mut keys = Vec::new();
+        while let Some(due) = self.expiry.pop_due(now_ms, budget) {
+            let Some(entry) = self.table.find(due.hash, |entry| is_live(entry, &due)) else {
+                continue;
+            };
+            let key = Text::key(entry.key());
+            let fields = entry.read::<Hash>().into_iter();
+            let fields = fields.flat_map(|hash| hash.due(now_ms)).take(*budget);
+            let fields = fields.count();
+            if fields == 0 && !entry.is_expired(now_ms) {
+                // The earliest field was deleted, or its expiry was extended.
+                self.schedule_field_expiry(&key.as_bytes(), false);
+                continue;
+            }
+            *budget -= fields;
+            keys.push(key);
+            let retry_ms = now_ms.saturating_add(EXPIRE_RETRY_MS);
+            self.expiry.push_at(retry_ms, due);
+        }
+        keys
+    }
+
+    /// Schedules the next field expiry of a hash. With `only_if_earlier`, does so only if it precedes the one already
+    /// scheduled. O(1).
+    pub(super) fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
+        let hash = self.table.hash(key);
+        let entry = self.table.slot(hash, key);
+        let fields = entry.and_then(Slot::into_structure::<Hash>);
+        if let Some(at_ms) = fields.and_then(|fields| fields.schedule_expiry(only_if_earlier)) {
+            self.push_due(Due { hash, at_ms });
+        }
+    }
+
+    fn push_due(&mut self, due: Due) {
+        self.expiry.push(due);
+        let table = &self.table;
+        let is_live = |due: &Due| table.find(due.hash, |entry| is_live(entry, due)).is_some();
+        let prefetch = |items: &[Due]| prefetch_due(table, items);
+        self.expiry.sweep(self.volatile, prefetch, is_live);
+    }
+
+    /// Adjusts the memory accounting by `grown` bytes.
+    #[inline]
+    pub(super) fn add_heap_bytes(&mut self, grown: isize) {
+        self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    }
+
+    /// Updates the volatile count and the expiry index when an expiry changes.
+    pub(super) fn update_expiry(&mut self, hash: Hash64, before: u64, after: u64) {
+        self.volatile = self.volatile + (after != 0) as usize - (before != 0) as usize;
+        if after != 0 && after != before {
+            let at_ms = after;
+            self.push_due(Due { hash, at_ms });
+        }
+    }
+
+    /// Starts capturing the current state as database `db`, replacing any running capture. Returns whether the capture
+    /// is incremental, which requires tracked changes since `since_version`.
+    pub(super) fn start_capture(
+        &mut self,
+        db: u8,
+        since_version: Option<u64>,
+        upto_version: u64,
+    ) -> bool {
+        let changes = std::mem::replace(&mut self.dirty_keys, DirtyKeys::since(upto_version));
+        // Capture an empty database in full, which avoids listing its removed keys.
+        let changes = changes.take(since_version).filter(|_| !self.is_empty());
+        let is_incremental = changes.is_some();
+        let mut capture = Capture::new(db, upto_version, &self.table, &self.tombstones);
+        if let Some(changes) = changes {
+            capture.set_incremental(since_version, changes);
+        }
+        self.capture = Some(Box::new(capture));
+        is_incremental
+    }
+
+    /// Writes the next slice of the capture. Returns whether it was the last.
+    pub(super) fn capture_slice(&mut self, limit: usize, out: &mut Vec<u8>) -> bool {
+        match &mut self.capture {
+            Some(capture) => capture.slice(&self.table, limit, out),
+            None => true,
+        }
+    }
+
+    pub(super) fn capture(&self) -> Option<&Capture> {
+        self.capture.as_deref()
+    }
+
+    /// Discards the capture.
+    pub(super) fn end_capture(&mut self) {
+        self.capture = None;
+    }
+
+    #[cfg(test)]
+    pub(super) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    /// Restores tombstones from an image.
+    pub(super) fn restore_tombstones(
+        &mut self,
+        cleared_version: u64,
+        slots: impl Iterator<Item = (u16, u64)>,
+    ) {
+        self.tombstones.merge_cleared(cleared_version);
+        for (slot, version) in slots {
+            self.tombstones.merge(slot, version);
+        }
+    }
+}
+
+/// Whether it is a hash with a field that expires.
+#[inline]
+pub(super) fn is_volatile_hash(entry: EntryRef<'_>) -> bool {
+    entry.read::<Hash>().is_some_and(Kind::has_volatile_fields)
+}
+
+/// Prefetches the entries of these expiry items.
+fn prefetch_due(table: &Table, items: &[Due]) {
+    items.iter().for_each(|due| table.prefetch_bucket(due.hash));
+    items.iter().for_each(|due| table.prefetch_entry(due.hash));
+}
+
+/// Whether the entry still has the item's expiry.
+fn matches_expiry(entry: EntryRef<'_>, due: &Due) -> bool {
+    entry.expires_at_ms() == due.at_ms
+}
+
+/// Whether the item matches the entry's expiry or its scheduled field expiry.
+fn is_live(entry: EntryRef<'_>, due: &Due) -> bool {
+    let scheduled_ms = || entry.read::<Hash>()?.scheduled_ms();
+    matches_expiry(entry, due) || scheduled_ms() == Some(due.at_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::data::keyspace::WriteHandle;
+    use crate::data::value::Value;
+
+    /// A `WATCH` on an expired key sees no change, however the key is removed.
+    #[test]
+    fn removing_an_expired_key_keeps_its_version() {
+        let removals: [fn(&mut Database); 4] = [
+            |database| assert!(database.remove_expired(b"key", 9, 7)),
+            |database| assert!(database.remove(b"key", 9, 7).is_none()),
+            |database| assert!(database.with_handle(9, 7, |handle| handle.entry(b"key").is_none())),
+            |_| {},
+        ];
+        for remove in removals {
+            let mut database = Database::new(0);
+            let value = || Value::String(Text::value(b"value"));
+            database.set(b"key", value(), 5, 1);
+            let live = database.version_of(b"key", 4);
+            let due = database.version_of(b"key", 5);
+            assert_ne!(live, due);
+            remove(&mut database);
+            assert_eq!(database.version_of(b"key", 9), due);
+            // Recreating and deleting the key does change the version.
+            database.set(b"key", value(), 0, 8);
+            database.remove(b"key", 9, 9);
+            assert_ne!(database.version_of(b"key", 9), due);
+        }
+    }
+
+    #[test]
+    fn an_expired_key_is_returned_again_until_removed() {
+        let mut database = Database::new(0);
+        let due = |database: &mut Database, now_ms| database.take_due(now_ms, &mut 9).len();
+        database.set(b"key", Value::String(Text::value(b"value")), 5, 1);
+        assert_eq!(due(&mut database, 4), 0);
+        // Allow for the width of an expiry bucket.
+        for now_ms in [100, 100 + EXPIRE_RETRY_MS] {
+            assert_eq!(due(&mut database, now_ms), 1);
+            assert_eq!(due(&mut database, now_ms + EXPIRE_RETRY_MS - 1), 0);
+        }
+        assert!(database.remove_expired(b"key", 5, 2));
+        assert_eq!(due(&mut database, 1 << 62), 0);
+    }
+
+    fn idle_s(database: &Database, key: &[u8], now_ms: u64) -> Option<u64> {
+        let entry = database.peek(key, now_ms).unwrap();
+        entry.clock().map(|clock| clock.idle_s(now_ms))
+    }
+
+    #[test]
+    fn entries_get_a_clock_only_when_accessed_while_tracking() {
+        let mut database = Database::new(0);
+        let start_ms = 1_800_000_000_000;
+        database.set_string(b"read", b"value", 1);
+        database.set_string(b"left", b"value", 1);
+        database.touch(b"read", start_ms);
+        assert_eq!(idle_s(&database, b"read", start_ms), None);
+        database.record_accesses(AccessTracking::Recency);
+        database.touch(b"read", start_ms);
+        database.touch(b"absent", start_ms);
+        let write = |handle: WriteHandle<'_>| handle.change_or_create_string(b"written").is_some();
+        assert!(database.with_handle(start_ms, 2, write));
+        let later_ms = start_ms + 9000;
+        for (key, idle) in [("read", Some(9)), ("written", Some(9)), ("left", None)] {
+            assert_eq!(idle_s(&database, key.as_bytes(), later_ms), idle, "{key}");
+        }
+        assert!(database.with_handle(later_ms, 3, write));
+        assert_eq!(idle_s(&database, b"written", later_ms), Some(0));
+        assert_eq!(database.version_of(b"read", 0), 1);
+        let counted: usize = database.table().iter().map(EntryRef::bytes).sum();
+        assert_eq!(database.entry_bytes(), counted);
+        assert_eq!(
+            database.empty_like().accesses.tracking(),
+            AccessTracking::Recency
+        );
+    }
+
+    #[test]
+    fn sampling_covers_all_keys_and_honours_the_volatile_filter() {
+        let mut database = Database::new(0);
+        assert!(database.sample(5, false, 1).is_empty() && database.sample(5, true, 1).is_empty());
+        for n in 0..3000u64 {
+            let expires_at_ms = if n % 50 == 0 {
+                1_900_000_000_000 + n
+            } else {
+                0
+            };
+            let value = Value::String(Text::int(n as i64));
+            database.set(&n.to_le_bytes(), value, expires_at_ms, 1);
+        }
+        let mut seen = [HashSet::new(), HashSet::new()];
+        for seed in 0..3000u64 {
+            let seed = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            for volatile in [false, true] {
+                let sample = database.sample(10, volatile, seed);
+                assert_eq!(sample.len(), 10);
+                assert!(!volatile || sample.iter().all(|entry| entry.expires_at_ms() != 0));
+                seen[usize::from(volatile)].extend(sample.iter().map(|entry| entry.key()));
+            }
+        }
+        assert!(seen[0].len() > 2900 && seen[1].len() == 60);
+    }
+}

@@ -1,0 +1,209 @@
+//! Tracks the keys changed since the last checkpoint started, so that the next one need not scan every key.
+//!
+//! Removed keys are stored in full, and added or changed keys as hashes. If there are too many hashes, the checkpoint
+//! checks every entry's version instead. False positives are harmless (a key was recreated, was never checkpointed, or
+//! changed back); there are no false negatives.
+
+use crate::base::limits::{CHANGED_KEYS_MAX, REMOVED_BYTES_MAX};
+
+use super::table::Hash64;
+
+/// The size of a block of removed keys.
+const BLOCK_BYTES: usize = 16 * 1024;
+
+/// Bytes of a key's length.
+const LENGTH_BYTES: usize = 4;
+
+/// Log2 of the number of scan-order ranges. Each range is sorted when the walk reaches it.
+const RANGES_LOG2: u32 = 6;
+
+/// The keys changed since a version, if they are being tracked.
+#[derive(Default)]
+pub(super) struct DirtyKeys {
+    /// All changes after this version are tracked. `None` if some may be missing.
+    since_version: Option<u64>,
+    /// Blocks of length-prefixed keys.
+    removed: Vec<Vec<u8>>,
+    removed_bytes: usize,
+    /// `None` after an overflow.
+    changed: Option<DirtyHashes>,
+}
+
+/// Hashes of changed keys, consumed in scan order.
+#[derive(Default)]
+pub(super) struct DirtyHashes {
+    /// Indexed by the top bits of the order. Each range is sorted in descending order when it is reached.
+    ranges: Vec<Vec<Hash64>>,
+    count: usize,
+    /// The number of ranges reached so far.
+    sorted_ranges: usize,
+}
+
+impl DirtyKeys {
+    /// Starts tracking after a checkpoint at `version`.
+    pub fn since(version: u64) -> Self {
+        DirtyKeys {
+            since_version: Some(version),
+            changed: Some(DirtyHashes::default()),
+            ..DirtyKeys::default()
+        }
+    }
+
+    /// Records that a key, currently at `version`, is about to change. O(1).
+    #[inline]
+    pub fn record_change(&mut self, hash: Hash64, version: u64) {
+        if self.since_version.is_some_and(|since| version <= since) {
+            self.push_changed(hash);
+        }
+    }
+
+    /// Records an inserted key, new or moved from another shard. O(1).
+    #[inline]
+    pub fn record_insert(&mut self, hash: Hash64, version: u64) {
+        if self.since_version.is_some_and(|since| version > since) {
+            self.push_changed(hash);
+        }
+    }
+
+    /// Records a removed key. O(length).
+    #[inline]
+    pub fn record_removal(&mut self, key: &[u8]) {
+        if self.since_version.is_some() {
+            self.push_removed(key);
+        }
+    }
+
+    fn push_changed(&mut self, hash: Hash64) {
+        if let Some(changed) = &mut self.changed {
+            changed.push(hash);
+            if changed.count == CHANGED_KEYS_MAX {
+                self.changed = None;
+            }
+        }
+    }
+
+    fn push_removed(&mut self, key: &[u8]) {
+        let bytes = LENGTH_BYTES + key.len();
+        if self.removed_bytes + bytes > REMOVED_BYTES_MAX {
+            return self.invalidate();
+        }
+        self.removed_bytes += bytes;
+        let is_full = |block: &Vec<u8>| block.len() + bytes > block.capacity();
+        if self.removed.last().is_none_or(is_full) {
+            let block = Vec::with_capacity(bytes.max(BLOCK_BYTES));
+            self.removed.push(block);
+        }
+        if let Some(block) = self.removed.last_mut() {
+            block.extend_from_slice(&(key.len() as u32).to_le_bytes());
+            block.extend_from_slice(key);
+        }
+    }
+
+    /// Stops tracking, so the next checkpoint captures this database in full.
+    pub fn invalidate(&mut self) {
+        *self = DirtyKeys::default();
+    }
+
+    /// Returns the changes since `version`: blocks of removed keys (see [`keys_of`]) and the changed hashes. `None` if
+    /// they were not tracked.
+    pub fn take(self, version: Option<u64>) -> Option<(Vec<Vec<u8>>, Option<DirtyHashes>)> {
+        let is_known = version.is_some() && self.since_version == version;
+        is_known.then_some((self.removed, self.changed))
+    }
+
+    /// The approximate memory use. O(1).
+    pub fn bytes(&self) -> usize {
+        let changed = self.changed.as_ref().map_or(0, |changed| changed.count);
+        self.removed_bytes + changed * size_of::<Hash64>()
+    }
+}
+
+impl DirtyHashes {
+    fn push(&mut self, hash: Hash64) {
+        if self.ranges.is_empty() {
+            self.ranges = vec![Vec::new(); 1 << RANGES_LOG2];
+        }
+        let range = hash.order() >> (u64::BITS - RANGES_LOG2);
+        self.ranges[range as usize].push(hash);
+        self.count += 1;
+    }
+
+    /// Returns the next hash without consuming it.
+    pub fn peek(&mut self) -> Option<Hash64> {
+        while self.sorted_ranges == 0 || self.ranges[self.sorted_ranges - 1].is_empty() {
+            let range = self.ranges.get_mut(self.sorted_ranges)?;
+            range.sort_unstable_by_key(|hash| std::cmp::Reverse((hash.order(), *hash)));
+            range.dedup();
+            self.sorted_ranges += 1;
+        }
+        self.ranges[self.sorted_ranges - 1].last().copied()
+    }
+
+    /// Consumes the hash that `peek` returned.
+    pub fn advance(&mut self) {
+        if let Some(current) = self.sorted_ranges.checked_sub(1) {
+            self.ranges[current].pop();
+        }
+    }
+}
+
+/// The keys of a block.
+pub(super) fn keys_of(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = block.split_first_chunk::<LENGTH_BYTES>()?;
+        let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        block = rest;
+        Some(key)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::keyspace::Table;
+
+    #[test]
+    fn removed_keys_are_tracked_up_to_the_limit() {
+        let mut changes = DirtyKeys::default();
+        changes.record_removal(b"before any checkpoint");
+        assert!(changes.bytes() == 0 && changes.take(None).is_none());
+        let mut changes = DirtyKeys::since(7);
+        let keys: Vec<Vec<u8>> = (0..3000).map(|n| vec![n as u8; n % 40 * 40]).collect();
+        keys.iter().for_each(|key| changes.record_removal(key));
+        assert!(changes.bytes() > 2_000_000 && changes.bytes() < 3_000_000);
+        let (blocks, _) = changes.take(Some(7)).unwrap();
+        let found: Vec<Vec<u8>> = blocks
+            .iter()
+            .flat_map(|block| keys_of(block).map(<[u8]>::to_vec))
+            .collect();
+        assert!(found == keys);
+        assert!(DirtyKeys::since(7).take(Some(6)).is_none());
+        let mut changes = DirtyKeys::since(7);
+        (0..9).for_each(|_| changes.record_removal(&vec![1; REMOVED_BYTES_MAX / 8]));
+        assert!(changes.bytes() == 0 && changes.take(Some(7)).is_none());
+    }
+
+    #[test]
+    fn changed_hashes_are_unique_and_in_scan_order_up_to_the_limit() {
+        let hash = |n: u64| Table::new(1).hash(&n.to_le_bytes());
+        let mut changes = DirtyKeys::since(7);
+        for n in 0..5000 {
+            changes.record_change(hash(n), n % 10);
+            changes.record_insert(hash(n), n % 10);
+            changes.record_change(hash(n / 2), 7);
+        }
+        let (_, changed) = changes.take(Some(7)).unwrap();
+        let (mut changed, mut found) = (changed.unwrap(), Vec::new());
+        while let Some(hash) = changed.peek() {
+            changed.advance();
+            found.push(hash);
+        }
+        let mut expected: Vec<Hash64> = (0..5000).map(hash).collect();
+        expected.sort_by_key(|hash| (hash.order(), *hash));
+        assert!(found == expected);
+        let mut changes = DirtyKeys::since(7);
+        (0..CHANGED_KEYS_MAX as u64).for_each(|n| changes.record_insert(hash(n), 8));
+        let (_, changed) = changes.take(Some(7)).unwrap();
+        assert!(changed.is_none(), "still known, by their versions");
+    }
+}

@@ -1,0 +1,47 @@
+//! The 24-bit LRU or LFU clock of a key (see `keyspace/access.rs`).
+
+const SECONDS_BITS: u32 = 24;
+const MINUTES_BITS: u32 = 16;
+
+/// A key's 24-bit access clock. After a switch between LRU and LFU, it is meaningless until the next access.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Clock(u32);
+
+impl Clock {
+    /// An LRU clock for a key idle for `idle_s` seconds, as for `RESTORE` with `IDLETIME`.
+    pub fn idle_since(now_ms: u64, idle_s: u64) -> Clock {
+        let seconds = (now_ms / 1000).wrapping_sub(idle_s);
+        Clock(seconds as u32 & ((1 << SECONDS_BITS) - 1))
+    }
+
+    /// An LFU clock with this counter, as for `RESTORE` with `FREQ`.
+    pub fn of_frequency(now_ms: u64, counter: u8) -> Clock {
+        let minutes = (now_ms / 60_000) as u32 & ((1 << MINUTES_BITS) - 1);
+        Clock(minutes << 8 | u32::from(counter))
+    }
+
+    /// The seconds since the last access, for an LRU clock (`OBJECT IDLETIME`).
+    pub fn idle_s(self, now_ms: u64) -> u64 {
+        let elapsed = Clock::idle_since(now_ms, 0).0.wrapping_sub(self.0);
+        u64::from(elapsed & ((1 << SECONDS_BITS) - 1))
+    }
+
+    /// The decayed counter, for an LFU clock (`OBJECT FREQ`).
+    pub fn frequency(self, now_ms: u64, decay_minutes: u32) -> u8 {
+        let elapsed = ((now_ms / 60_000) as u32).wrapping_sub(self.0 >> 8);
+        let elapsed = elapsed & ((1 << MINUTES_BITS) - 1);
+        let decay = elapsed.checked_div(decay_minutes).unwrap_or(0);
+        (self.0 as u8).saturating_sub(decay.min(255) as u8)
+    }
+
+    #[inline]
+    pub(in crate::data::keyspace) fn bytes(self) -> [u8; 3] {
+        let [a, b, c, _] = self.0.to_le_bytes();
+        [a, b, c]
+    }
+
+    #[inline]
+    pub(in crate::data::keyspace) fn of_bytes([a, b, c]: [u8; 3]) -> Clock {
+        Clock(u32::from_le_bytes([a, b, c, 0]))
+    }
+}

@@ -1,0 +1,448 @@
+//! A key with its value, in one allocation.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 8 | header, from the lowest bit: key length (6), value length or kind (7), optional-field flags (3), version (48) |
+//! | 0, 8 | key and value length, 4 bytes each, if either does not fit in the header |
+//! | 0, 2 | the version's upper 16 bits, in wide entries |
+//! | 0, 5, 8 | expiry: none, ms since [`EXPIRY_EPOCH_MS`], or Unix ms |
+//! | 0, 3 | access clock ([`Clock`]) |
+//! | .. | key |
+//! | .. | value: a string's bytes, a minimal-length integer, or an 8-byte pointer |
+//!
+//! Numbers are little-endian, and nothing is aligned. A string of 32 bytes with a key of 16 takes 56.
+
+mod clock;
+mod shape;
+mod view;
+
+pub use clock::Clock;
+pub use view::EntryRef;
+
+use std::alloc::{alloc, dealloc, handle_alloc_error};
+use std::mem::ManuallyDrop;
+use std::ptr::{self, NonNull};
+
+use crate::data::value::{Hash, List, Set, SortedSet, StringRef, Structure, Text, Value};
+
+use shape::{
+    BYTES, Body, CLOCK, CLOCK_BYTES, CUSTOM, EXPIRY, EXPIRY_EPOCH_MS, HASH, HEAP_STRING,
+    INLINE_BYTES_MAX, LIST, NUMBER, SET, SORTED_SET, Shape, VERSION_SHIFT, WIDE, WORD_BYTES,
+    fields_for, fold, is_wide_version,
+};
+
+/// An entry's metadata.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EntryMeta {
+    /// The log position of the last change.
+    pub version: u64,
+    /// Unix ms; 0 = never.
+    pub expires_at_ms: u64,
+    pub clock: Option<Clock>,
+}
+
+impl EntryMeta {
+    /// Metadata without an expiry or a clock.
+    pub fn of_version(version: u64) -> EntryMeta {
+        EntryMeta {
+            version,
+            ..EntryMeta::default()
+        }
+    }
+
+    #[inline]
+    fn fields(self) -> u8 {
+        fields_for(self.expires_at_ms, self.version) | if self.clock.is_some() { CLOCK } else { 0 }
+    }
+}
+
+/// A key, its value, its expiry and the version of its last change.
+pub struct Entry(NonNull<u8>);
+
+// SAFETY: an entry owns its memory and a `Value`, which may go to another thread.
+unsafe impl Send for Entry where Value: Send {}
+
+impl Entry {
+    pub fn new(key: &[u8], value: Value, meta: EntryMeta) -> Entry {
+        Body::with(value, |body| {
+            Entry::build(key, body.kind, body.bytes(), meta)
+        })
+    }
+
+    /// An entry that holds a string.
+    #[inline]
+    pub fn of_string(key: &[u8], bytes: &[u8], meta: EntryMeta) -> Entry {
+        let body = Body::of_string(StringRef::of(bytes));
+        Entry::build(key, body.kind, body.bytes(), meta)
+    }
+
+    #[inline]
+    fn build(key: &[u8], kind: u8, value: &[u8], meta: EntryMeta) -> Entry {
+        let shape = Shape {
+            kind,
+            fields: meta.fields(),
+            key_bytes: key.len(),
+            value_bytes: value.len(),
+        };
+        // SAFETY: the layout is non-zero and covers the shape. Neither key nor value can overlap a new allocation.
+        unsafe {
+            let Some(at) = NonNull::new(alloc(shape.layout())) else {
+                handle_alloc_error(shape.layout())
+            };
+            let entry = Entry(at);
+            entry.put_header(shape, meta);
+            entry.put(shape.key_at(), key);
+            entry.put(shape.value_at(), value);
+            entry
+        }
+    }
+
+    /// Writes everything that precedes the key.
+    ///
+    /// # Safety
+    /// The allocation must have the shape's size, and the shape must have the fields that `meta` needs.
+    #[inline]
+    unsafe fn put_header(&self, shape: Shape, meta: EntryMeta) {
+        // SAFETY: all writes are within the shape's size.
+        unsafe {
+            let word = u64::from(shape.first_bytes()) | fold(meta.version) << VERSION_SHIFT;
+            self.put(0, &word.to_le_bytes());
+            if shape.fields == 0 && !shape.is_long() {
+                return;
+            }
+            self.put_shape(shape);
+            if shape.has(WIDE) {
+                let upper = (fold(meta.version) >> (64 - VERSION_SHIFT)) as u16;
+                self.put(shape.fields_at(), &upper.to_le_bytes());
+            }
+            if shape.has(EXPIRY) {
+                self.put_expiry(shape, meta.expires_at_ms);
+            }
+            if let Some(clock) = meta.clock {
+                self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes());
+            }
+        }
+    }
+
+    /// Writes the header bits and lengths that encode `shape`.
+    ///
+    /// # Safety
+    /// The allocation must have the shape's size.
+    #[inline]
+    unsafe fn put_shape(&self, shape: Shape) {
+        // SAFETY: all writes are within the shape's size.
+        unsafe {
+            self.put(0, &shape.first_bytes().to_le_bytes());
+            if shape.is_long() {
+                let [key, value] = shape.long_lengths().map(u32::to_le_bytes);
+                self.put(WORD_BYTES, &key);
+                self.put(WORD_BYTES + key.len(), &value);
+            }
+        }
+    }
+
+    /// # Safety
+    /// The entry must have this shape, with an expiry field wide enough for `expires_at_ms`.
+    #[inline]
+    unsafe fn put_expiry(&self, shape: Shape, expires_at_ms: u64) {
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            if shape.has(WIDE) {
+                self.put(shape.expiry_at(), &expires_at_ms.to_le_bytes());
+            } else {
+                let relative = expires_at_ms.wrapping_sub(EXPIRY_EPOCH_MS).to_le_bytes();
+                self.put(shape.expiry_at(), &relative[..5]);
+            }
+        }
+    }
+
+    /// # Safety
+    /// The destination range must be within the allocation, and `bytes` must not overlap the allocation.
+    #[inline]
+    unsafe fn put(&self, at: usize, bytes: &[u8]) {
+        // SAFETY: guaranteed by the caller.
+        unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(at), bytes.len()) }
+    }
+
+    /// Borrows the entry for reading.
+    #[inline]
+    pub fn view(&self) -> EntryRef<'_> {
+        EntryRef::new(self.0)
+    }
+
+    /// Sets the version. Like the other setters, returns the change in the entry's size, in bytes.
+    #[inline]
+    pub fn set_version(&mut self, version: u64) -> isize {
+        let shape = self.view().shape();
+        if !shape.has(WIDE) && is_wide_version(version) {
+            let meta = self.view().meta();
+            return self.reallocate(EntryMeta { version, ..meta });
+        }
+        let folded = fold(version).to_le_bytes();
+        let (lower, upper) = folded.split_at(WORD_BYTES - 2);
+        // SAFETY: every entry has the lower part, and the shape says whether it has the upper one.
+        unsafe {
+            self.put(2, lower);
+            if shape.has(WIDE) {
+                self.put(shape.fields_at(), upper);
+            }
+        }
+        0
+    }
+
+    /// Sets the expiry; 0 removes it.
+    pub fn set_expiry(&mut self, expires_at_ms: u64) -> isize {
+        let (shape, meta) = (self.view().shape(), self.view().meta());
+        let fields = fields_for(expires_at_ms, meta.version);
+        let fits = shape.has(EXPIRY) && fields & EXPIRY != 0 && fields & !shape.fields == 0;
+        if fits {
+            // SAFETY: this is the entry's shape, and its expiry field is wide enough.
+            unsafe { self.put_expiry(shape, expires_at_ms) };
+            return 0;
+        }
+        self.reallocate(EntryMeta {
+            expires_at_ms,
+            ..meta
+        })
+    }
+
+    /// Sets the access clock.
+    #[inline]
+    pub fn set_clock(&mut self, clock: Clock) -> isize {
+        let shape = self.view().shape();
+        if shape.has(CLOCK) {
+            // SAFETY: the shape has a clock field.
+            unsafe { self.put(shape.key_at() - CLOCK_BYTES, &clock.bytes()) };
+            return 0;
+        }
+        let meta = self.view().meta();
+        self.reallocate(EntryMeta {
+            clock: Some(clock),
+            ..meta
+        })
+    }
+
+    /// Reallocates the entry with the fields that `meta` needs.
+    #[cold]
+    fn reallocate(&mut self, meta: EntryMeta) -> isize {
+        let old = self.view();
+        // Ownership of an out-of-line value moves with its pointer.
+        let next = Entry::build(old.key(), old.shape().kind, old.value_bytes(), meta);
+        let grown = growth(old.shape().size(), next.view().shape().size());
+        std::mem::replace(self, next).free();
+        grown
+    }
+
+    /// Sets the value and the expiry.
+    pub fn set(&mut self, value: Value, expires_at_ms: u64) -> isize {
+        let before = self.view().bytes();
+        Body::with(value, |body| self.set_body(body, expires_at_ms));
+        growth(before, self.view().bytes())
+    }
+
+    /// Sets the value to a string and removes the expiry.
+    #[inline]
+    pub fn set_string(&mut self, bytes: &[u8]) -> isize {
+        let shape = self.view().shape();
+        let string = StringRef::of(bytes);
+        let same_layout =
+            shape.kind == BYTES && shape.value_bytes == bytes.len() && !shape.has(EXPIRY);
+        if same_layout && matches!(string, StringRef::Bytes(_)) {
+            // SAFETY: the inline value has this length, and `bytes` cannot alias the mutably borrowed entry.
+            unsafe { self.put(shape.value_at(), bytes) };
+            return 0;
+        }
+        let before = self.view().bytes();
+        if shape.kind == HEAP_STRING && !shape.has(EXPIRY) && bytes.len() > INLINE_BYTES_MAX {
+            self.text_mut().assign(bytes);
+        } else {
+            self.set_body(&Body::of_string(string), 0);
+        }
+        growth(before, self.view().bytes())
+    }
+
+    fn set_body(&mut self, body: &Body<'_>, expires_at_ms: u64) {
+        let before = self.view().shape();
+        let meta = EntryMeta {
+            expires_at_ms,
+            ..self.view().meta()
+        };
+        let shape = Shape {
+            kind: body.kind,
+            fields: meta.fields(),
+            key_bytes: before.key_bytes,
+            value_bytes: body.bytes().len(),
+        };
+        let old = self.take_heap_value();
+        if shape.key_at() == before.key_at() && shape.size() == before.size() {
+            // SAFETY: the size is the same, and the key stays where it is.
+            unsafe {
+                self.put_header(shape, meta);
+                self.put(shape.value_at(), body.bytes());
+            }
+        } else {
+            let next = Entry::build(self.view().key(), body.kind, body.bytes(), meta);
+            std::mem::replace(self, next).free();
+        }
+        drop(old);
+    }
+
+    /// Returns the string for in-place changes, moving it out of line. A value of another type is replaced with an
+    /// empty string.
+    pub fn text_mut(&mut self) -> &mut Text {
+        if self.view().shape().kind != HEAP_STRING {
+            let string = self.view().string().unwrap_or(StringRef::Bytes(b""));
+            let text = Box::new(string.to_text());
+            let expires_at_ms = self.view().expires_at_ms();
+            self.set_body(&Body::boxed(HEAP_STRING, text), expires_at_ms);
+        }
+        // SAFETY: the address of a `Text` that the entry owns, and that is borrowed with it.
+        unsafe { &mut *self.view().heap_ptr::<Text>() }
+    }
+
+    /// Borrows the value mutably as a `K`. `None` if it has another type.
+    #[inline]
+    pub fn structure_mut<K: Structure>(&mut self) -> Option<&mut K> {
+        let is_match = self.view().shape().kind == LIST + K::TYPE as u8;
+        // SAFETY: the kind says that a `K` is there; the entry owns it, and it is borrowed with it.
+        is_match.then(|| unsafe { &mut *self.view().structure::<K>() })
+    }
+
+    /// Calls `visit` with the key and a temporary [`Value`].
+    pub fn with_value<R>(&mut self, visit: impl FnOnce(&[u8], &Value) -> R) -> R {
+        let entry = self.view();
+        let value = match entry.shape().kind {
+            BYTES | NUMBER => return visit(entry.key(), &entry.value().to_value()),
+            // SAFETY: the copy is never dropped, so the entry keeps ownership. The mutable borrow excludes other
+            // access.
+            HEAP_STRING => unsafe { Value::String(ptr::read(entry.heap_ptr())) },
+            // SAFETY: the same.
+            _ => unsafe { self.read_structure() },
+        };
+        visit(entry.key(), &ManuallyDrop::new(value))
+    }
+
+    /// The value, and when it expires.
+    pub fn into_value(mut self) -> (Value, u64) {
+        let expires_at_ms = self.view().expires_at_ms();
+        let heap_value = self.take_heap_value();
+        let value = heap_value.unwrap_or_else(|| self.view().value().to_value());
+        (value, expires_at_ms)
+    }
+
+    /// Takes an out-of-line value, leaving its stale pointer as inline bytes.
+    #[inline]
+    fn take_heap_value(&mut self) -> Option<Value> {
+        let mut shape = self.view().shape();
+        // SAFETY: the kind identifies the type, and is reset below so that the entry no longer owns the value.
+        let value = unsafe {
+            match shape.kind {
+                BYTES | NUMBER => return None,
+                HEAP_STRING => Value::String(*Box::from_raw(self.view().heap_ptr::<Text>())),
+                _ => self.read_structure(),
+            }
+        };
+        shape.kind = BYTES;
+        // SAFETY: only the kind differs from the entry's shape, so the size is unchanged.
+        unsafe { self.put_shape(shape) };
+        Some(value)
+    }
+
+    /// Makes a bitwise copy of the structure.
+    ///
+    /// # Safety
+    /// The value must be a structure, and only one of the two copies may be dropped.
+    unsafe fn read_structure(&self) -> Value {
+        let entry = self.view();
+        // SAFETY: the kind identifies the type. Streams and custom values come from `Box::into_raw`.
+        unsafe {
+            match entry.shape().kind {
+                LIST => Value::List(ptr::read(entry.structure())),
+                SET => Value::Set(ptr::read(entry.structure())),
+                HASH => Value::Hash(ptr::read(entry.structure())),
+                SORTED_SET => Value::SortedSet(ptr::read(entry.structure())),
+                CUSTOM => Value::Custom(Box::from_raw(entry.heap_ptr())),
+                _ => Value::Stream(Box::from_raw(entry.heap_ptr())),
+            }
+        }
+    }
+
+    /// Reallocates the entry and its out-of-line value, each if its address `is_sparse`.
+    pub fn defrag(&mut self, is_sparse: impl Fn(*const u8) -> bool) -> isize {
+        let before = self.view().bytes();
+        let shape = self.view().shape();
+        match shape.kind {
+            BYTES | NUMBER => {}
+            HEAP_STRING => {
+                let text = self.text_mut();
+                if text.bytes().is_some_and(|bytes| is_sparse(bytes.as_ptr())) {
+                    *text = text.view().to_text();
+                }
+            }
+            LIST => self.defrag_structure::<List>(&is_sparse),
+            SET => self.defrag_structure::<Set>(&is_sparse),
+            HASH => self.defrag_structure::<Hash>(&is_sparse),
+            SORTED_SET => self.defrag_structure::<SortedSet>(&is_sparse),
+            // Stream blocks are large, and custom values manage their own memory.
+            _ => {}
+        }
+        if is_sparse(self.0.as_ptr()) {
+            // Ownership of an out-of-line value moves with its pointer.
+            let next = Entry::build(
+                self.view().key(),
+                shape.kind,
+                self.view().value_bytes(),
+                self.view().meta(),
+            );
+            std::mem::replace(self, next).free();
+        }
+        growth(before, self.view().bytes())
+    }
+
+    fn defrag_structure<K: Structure>(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        if let Some(structure) = self.structure_mut::<K>() {
+            structure.defrag(is_sparse);
+        }
+    }
+
+    /// Frees the allocation without dropping an out-of-line value.
+    #[inline]
+    fn free(self) {
+        let entry = ManuallyDrop::new(self);
+        // SAFETY: the entry owns the allocation, which is not used again.
+        unsafe { dealloc(entry.0.as_ptr(), entry.view().shape().layout()) }
+    }
+
+    /// Converts the entry into an address below 2^48, for [`Entry::from_address`].
+    #[inline]
+    pub fn into_address(self) -> u64 {
+        ManuallyDrop::new(self).view().address()
+    }
+
+    /// # Safety
+    /// The address must come from [`Entry::into_address`], and no other `Entry` may own it.
+    #[inline]
+    pub unsafe fn from_address(address: u64) -> Entry {
+        let at = ptr::with_exposed_provenance_mut(address as usize);
+        // SAFETY: an entry's address is never null.
+        Entry(unsafe { NonNull::new_unchecked(at) })
+    }
+}
+
+impl Drop for Entry {
+    #[inline]
+    fn drop(&mut self) {
+        drop(self.take_heap_value());
+        // SAFETY: the entry owns the allocation, which is not used again.
+        unsafe { dealloc(self.0.as_ptr(), self.view().shape().layout()) }
+    }
+}
+
+/// The signed difference between two sizes.
+#[inline]
+pub fn growth(before: usize, after: usize) -> isize {
+    after.wrapping_sub(before) as isize
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,220 @@
+//! Tests of entries against a simple model under random changes.
+
+use crate::data::value::{EncodingLimits, Hash, Kind, List};
+use crate::rt::memory::good_size;
+use crate::rt::test_rng::TestRng;
+
+use super::shape::unfold;
+use super::*;
+
+impl TestRng {
+    /// Random bytes, with a length near one of the layout's limits.
+    fn bytes(&mut self) -> Vec<u8> {
+        let around = [
+            0,
+            1,
+            22,
+            48,
+            62,
+            110,
+            111,
+            300,
+            INLINE_BYTES_MAX as u64,
+            5000,
+        ];
+        let length = around[self.below(10) as usize] + self.below(3);
+        (0..length).map(|_| b'a' + self.below(26) as u8).collect()
+    }
+
+    fn number(&mut self) -> i64 {
+        let sign = [1, -1][self.below(2) as usize];
+        let bits = self.below(64) as u32;
+        (1i64 << bits)
+            .wrapping_sub(self.below(3) as i64)
+            .wrapping_mul(sign)
+    }
+
+    fn expiry(&mut self) -> u64 {
+        let (near, span) = (EXPIRY_EPOCH_MS, 1 << 40);
+        let times = [
+            0,
+            1,
+            near - 1,
+            near,
+            near + span - 1,
+            near + span,
+            u64::MAX >> 1,
+        ];
+        times[self.below(7) as usize]
+    }
+
+    /// A version that is narrow, or wide in its index or its write number.
+    fn version(&mut self) -> u64 {
+        let index = [7, (1 << 36) - 1, 1 << 36, (1 << 40) - 1][self.below(4) as usize];
+        let write = [0, 4095, 4096, 0xFF_FFFF][self.below(4) as usize];
+        index << 24 | write
+    }
+
+    fn clock(&mut self) -> Clock {
+        Clock::idle_since(self.below(1 << 31) * 1000, 0)
+    }
+
+    fn value(&mut self) -> Value {
+        match self.below(6) {
+            0 => Value::String(Text::int(self.number())),
+            1 => Value::String(Text::value(self.number().to_string().as_bytes())),
+            2 => {
+                let mut text = Text::key(&self.bytes());
+                text.make_mut().push(b'!');
+                Value::String(text)
+            }
+            3 => {
+                let mut list = List::default();
+                list.push_back(&self.bytes());
+                list.into_value()
+            }
+            4 => {
+                let mut hash = Hash::default();
+                hash.insert(&self.bytes(), b"value", &EncodingLimits::default());
+                hash.into_value()
+            }
+            _ => Value::String(Text::key(&self.bytes())),
+        }
+    }
+}
+
+fn image(value: &Value) -> Vec<u8> {
+    let mut out = value.view().encoding().as_bytes().to_vec();
+    value.write_image(&mut out);
+    out
+}
+
+/// An entry's expected content.
+struct Model {
+    key: Vec<u8>,
+    value: Value,
+    meta: EntryMeta,
+}
+
+impl Model {
+    fn check(&self, entry: &mut Entry) {
+        let view = entry.view();
+        assert_eq!(view.key(), self.key);
+        assert_eq!(view.meta(), self.meta);
+        assert_eq!(image(&view.value().to_value()), image(&self.value));
+        assert_eq!(
+            view.string().is_some(),
+            matches!(self.value, Value::String(_))
+        );
+        assert!(view.bytes() >= self.key.len() + WORD_BYTES);
+        let key = self.key.clone();
+        let lent = entry.with_value(|name, value| (name == key).then(|| image(value)));
+        assert_eq!(lent, Some(image(&self.value)));
+    }
+}
+
+/// Applies one random change to model and entry. Returns the size change, if the entry reports one.
+fn change(dice: &mut TestRng, model: &mut Model, entry: &mut Entry) -> Option<isize> {
+    match dice.below(8) {
+        0 => {
+            model.meta.version = dice.version();
+            Some(entry.set_version(model.meta.version))
+        }
+        1 => {
+            model.meta.expires_at_ms = dice.expiry();
+            Some(entry.set_expiry(model.meta.expires_at_ms))
+        }
+        2 => {
+            let clock = dice.clock();
+            model.meta.clock = Some(clock);
+            Some(entry.set_clock(clock))
+        }
+        3 | 4 => {
+            (model.value, model.meta.expires_at_ms) = (dice.value(), dice.expiry());
+            Some(entry.set(model.value.clone(), model.meta.expires_at_ms))
+        }
+        5 => {
+            let bytes = dice.bytes();
+            (model.value, model.meta.expires_at_ms) = (Value::String(Text::value(&bytes)), 0);
+            Some(entry.set_string(&bytes))
+        }
+        6 => {
+            if let Value::String(text) = &mut model.value {
+                text.make_mut().push(b'+');
+                entry.text_mut().make_mut().push(b'+');
+            }
+            None
+        }
+        _ => {
+            if let Value::List(list) = &mut model.value {
+                list.push_back(b"more");
+                entry.structure_mut::<List>().unwrap().push_back(b"more");
+            }
+            assert!(entry.structure_mut::<crate::data::value::Set>().is_none());
+            None
+        }
+    }
+}
+
+#[test]
+fn an_entry_matches_its_model_under_random_changes() {
+    let rounds = if cfg!(miri) { 20 } else { 3000 };
+    for seed in 0..rounds {
+        let mut dice = TestRng(seed);
+        let mut model = Model {
+            key: dice.bytes(),
+            value: dice.value(),
+            meta: EntryMeta {
+                version: dice.version(),
+                expires_at_ms: dice.expiry(),
+                clock: [None, Some(dice.clock())][dice.below(2) as usize],
+            },
+        };
+        let mut entry = Entry::new(&model.key, model.value.clone(), model.meta);
+        model.check(&mut entry);
+        for _ in 0..12 {
+            let before = entry.view().bytes();
+            let grown = change(&mut dice, &mut model, &mut entry);
+            if let Some(grown) = grown {
+                assert_eq!(before.wrapping_add_signed(grown), entry.view().bytes());
+            }
+            model.check(&mut entry);
+        }
+        // Drop the entry here, drop it on another thread, or extract its value.
+        match seed % 3 {
+            0 => drop(entry),
+            1 => {
+                // SAFETY: the address comes directly from `into_address`.
+                let entry = unsafe { Entry::from_address(entry.into_address()) };
+                std::thread::spawn(move || drop(entry)).join().unwrap();
+            }
+            _ => {
+                let (value, expires_at_ms) = entry.into_value();
+                assert_eq!(image(&value), image(&model.value));
+                assert_eq!(expires_at_ms, model.meta.expires_at_ms);
+            }
+        }
+    }
+}
+
+#[test]
+fn versions_fold_and_unfold() {
+    let mut dice = TestRng(1);
+    for _ in 0..1000 {
+        let version = dice.below(1 << 31) << 33 | dice.below(1 << 31) << 10 | dice.below(1 << 10);
+        assert_eq!(unfold(fold(version)), version);
+    }
+    let last = ((1 << 36) - 1) << 24 | 4095;
+    assert!(!is_wide_version(last) && is_wide_version(last + 1));
+}
+
+/// Uses the key and value sizes by which memory per key is measured.
+#[test]
+fn a_short_string_with_expiry_and_clock_fits_in_64_bytes() {
+    let meta = EntryMeta::of_version(1 << 50);
+    let mut entry = Entry::of_string(&[b'k'; 16], &[b'v'; 32], meta);
+    assert_eq!(entry.view().bytes(), good_size(56));
+    entry.set_expiry(1_800_000_000_000);
+    entry.set_clock(Clock::idle_since(0, 0));
+    assert_eq!(entry.view().bytes(), 64);
+}

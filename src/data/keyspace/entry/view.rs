@@ -1,0 +1,285 @@
+//! Read-only access to entries.
+
+use std::marker::PhantomData;
+use std::ptr::{self, NonNull};
+use std::slice;
+
+use bytes::Bytes;
+
+use crate::data::value::{Kind, StringRef, Structure, Text, ValueRef};
+use crate::rt::memory::{good_size, prefetch};
+
+use super::clock::Clock;
+use super::shape::{
+    BYTES, CLOCK, CLOCK_BYTES, CUSTOM, EXPIRY, EXPIRY_EPOCH_MS, HASH, HEAP_STRING, LIST, NUMBER,
+    SET, SORTED_SET, Shape, VERSION_SHIFT, WIDE, WORD_BYTES, is_inline, unfold,
+};
+use super::{Entry, EntryMeta};
+
+/// Bytes of a cache line.
+const LINE_BYTES: usize = 64;
+
+/// Compares keys inline: most are so short that calling `memcmp` would be slower.
+#[inline]
+fn keys_equal(a: &[u8], b: &[u8]) -> bool {
+    if a.len() != b.len() {
+        return false;
+    }
+    match (a.last_chunk::<8>(), b.last_chunk::<8>()) {
+        (Some(end), Some(other)) if end == other => {
+            let (words, others) = (a.as_chunks::<8>().0, b.as_chunks::<8>().0);
+            words.iter().zip(others).all(|(word, other)| word == other)
+        }
+        (Some(_), _) => false,
+        _ => a == b,
+    }
+}
+
+/// A borrowed entry.
+#[derive(Clone, Copy)]
+pub struct EntryRef<'e>(NonNull<u8>, PhantomData<&'e Entry>);
+
+impl<'e> EntryRef<'e> {
+    /// `at` must point to an entry that is valid for `'e`.
+    #[inline]
+    pub(super) fn new(at: NonNull<u8>) -> Self {
+        EntryRef(at, PhantomData)
+    }
+
+    /// # Safety
+    /// The address must come from [`Entry::into_address`], and the entry must not be freed or changed during `'e`.
+    #[inline]
+    pub unsafe fn from_address(address: u64) -> Self {
+        let at = ptr::with_exposed_provenance_mut(address as usize);
+        // SAFETY: an entry's address is never null.
+        EntryRef::new(unsafe { NonNull::new_unchecked(at) })
+    }
+
+    /// The entry's address, in the form that [`Entry::from_address`] takes.
+    #[inline]
+    pub fn address(self) -> u64 {
+        self.0.expose_provenance().get() as u64
+    }
+
+    /// Prefetches the first 64 bytes, which cover a short entry.
+    #[inline]
+    pub fn prefetch(self) {
+        prefetch(self.0.as_ptr());
+        prefetch(self.0.as_ptr().wrapping_add(LINE_BYTES - 1));
+    }
+
+    /// # Safety
+    /// The range must be within the entry.
+    #[inline]
+    unsafe fn get<const N: usize>(self, at: usize) -> [u8; N] {
+        // SAFETY: guaranteed by the caller; bytes need no alignment.
+        unsafe { self.0.add(at).cast::<[u8; N]>().read() }
+    }
+
+    /// # Safety
+    /// The range must be within the entry and stay unchanged during `'e`.
+    #[inline]
+    unsafe fn slice(self, at: usize, bytes: usize) -> &'e [u8] {
+        // SAFETY: guaranteed by the caller.
+        unsafe { slice::from_raw_parts(self.0.add(at).as_ptr(), bytes) }
+    }
+
+    /// The header word.
+    #[inline]
+    fn word(self) -> u64 {
+        // SAFETY: every entry has a header word.
+        u64::from_le_bytes(unsafe { self.get(0) })
+    }
+
+    #[inline]
+    pub(super) fn shape(self) -> Shape {
+        Shape::of(self.word(), || {
+            // SAFETY: this is called only for long entries, which have both lengths.
+            let lengths: [[u8; 4]; 2] = unsafe { [self.get(WORD_BYTES), self.get(WORD_BYTES + 4)] };
+            lengths.map(u32::from_le_bytes)
+        })
+    }
+
+    /// The inline value, or the bytes of its pointer.
+    #[inline]
+    pub(super) fn value_bytes(self) -> &'e [u8] {
+        let shape = self.shape();
+        // SAFETY: the range comes from the entry's shape.
+        unsafe { self.slice(shape.value_at(), shape.value_bytes) }
+    }
+
+    /// The pointer to an out-of-line value. Meaningless for an inline value.
+    #[inline]
+    pub(super) fn heap_ptr<T>(self) -> *mut T {
+        let mut word = [0; 8];
+        let bytes = self.value_bytes();
+        if bytes.len() == word.len() {
+            word.copy_from_slice(bytes);
+        }
+        ptr::with_exposed_provenance_mut(u64::from_le_bytes(word) as usize)
+    }
+
+    /// A pointer to the structure, which must be a `K`.
+    #[inline]
+    pub(super) fn structure<K: Structure>(self) -> *mut K {
+        match is_inline::<K>() {
+            // SAFETY: the offset comes from the entry's shape.
+            true => unsafe { self.0.add(self.shape().value_at()) }
+                .cast()
+                .as_ptr(),
+            false => self.heap_ptr(),
+        }
+    }
+
+    #[inline]
+    pub fn key(self) -> &'e [u8] {
+        let shape = self.shape();
+        // SAFETY: the range comes from the entry's shape, and a key never changes.
+        unsafe { self.slice(shape.key_at(), shape.key_bytes) }
+    }
+
+    #[inline]
+    pub fn has_key(self, key: &[u8]) -> bool {
+        match Shape::short_key(self.word()) {
+            // SAFETY: the range comes from the header word.
+            Some((at, bytes)) => keys_equal(unsafe { self.slice(at, bytes) }, key),
+            None => self.key() == key,
+        }
+    }
+
+    /// The log position of the last change.
+    #[inline]
+    pub fn version(self) -> u64 {
+        let shape = self.shape();
+        let upper = match shape.has(WIDE) {
+            // SAFETY: a wide entry has the upper version bits.
+            true => u16::from_le_bytes(unsafe { self.get(shape.fields_at()) }),
+            false => 0,
+        };
+        unfold(self.word() >> VERSION_SHIFT | u64::from(upper) << (64 - VERSION_SHIFT))
+    }
+
+    /// Unix time in ms from which the key is absent; 0 = never.
+    #[inline]
+    pub fn expires_at_ms(self) -> u64 {
+        let shape = self.shape();
+        match (shape.has(EXPIRY), shape.has(WIDE)) {
+            (false, _) => 0,
+            (true, false) => {
+                // SAFETY: the shape has a 5-byte expiry.
+                let [a, b, c, d, e] = unsafe { self.get(shape.expiry_at()) };
+                EXPIRY_EPOCH_MS + u64::from_le_bytes([a, b, c, d, e, 0, 0, 0])
+            }
+            // SAFETY: the shape has an 8-byte expiry.
+            (true, true) => u64::from_le_bytes(unsafe { self.get(shape.expiry_at()) }),
+        }
+    }
+
+    /// The access clock, or `None` if the key was never accessed under an LRU or LFU policy.
+    #[inline]
+    pub fn clock(self) -> Option<Clock> {
+        let shape = self.shape();
+        // SAFETY: this is called only if the shape has a clock.
+        let clock = || Clock::of_bytes(unsafe { self.get(shape.key_at() - CLOCK_BYTES) });
+        shape.has(CLOCK).then(clock)
+    }
+
+    /// The version, expiry and clock.
+    pub fn meta(self) -> EntryMeta {
+        EntryMeta {
+            version: self.version(),
+            expires_at_ms: self.expires_at_ms(),
+            clock: self.clock(),
+        }
+    }
+
+    /// Whether the key counts as absent at `now_ms`.
+    #[inline]
+    pub fn is_expired(self, now_ms: u64) -> bool {
+        if !Shape::expires(self.word()) {
+            return false;
+        }
+        let expires_at_ms = self.expires_at_ms();
+        expires_at_ms != 0 && expires_at_ms <= now_ms
+    }
+
+    /// The value, if it is a string.
+    #[inline]
+    pub fn string(self) -> Option<StringRef<'e>> {
+        match self.shape().kind {
+            BYTES => Some(StringRef::Bytes(self.value_bytes())),
+            NUMBER => Some(StringRef::Int(self.number())),
+            // SAFETY: the kind says that a text is there. It stays while the entry is borrowed.
+            HEAP_STRING => Some(unsafe { &*self.heap_ptr::<Text>() }.view()),
+            _ => None,
+        }
+    }
+
+    /// See [`Text::shared`].
+    pub fn shared_string(self) -> Option<&'e Bytes> {
+        // SAFETY: as in `string`.
+        (self.shape().kind == HEAP_STRING)
+            .then(|| unsafe { &*self.heap_ptr::<Text>() })?
+            .shared()
+    }
+
+    fn number(self) -> i64 {
+        let bytes = self.value_bytes();
+        let negative = bytes.last().is_some_and(|last| last & 0x80 != 0);
+        let mut word = if negative { [0xFF; 8] } else { [0; 8] };
+        word[..bytes.len()].copy_from_slice(bytes);
+        i64::from_le_bytes(word)
+    }
+
+    /// The value, if it is a `K`.
+    #[inline]
+    pub fn read<K: Structure>(self) -> Option<&'e K> {
+        let is_match = self.shape().kind == LIST + K::TYPE as u8;
+        // SAFETY: the kind says that a `K` is there. It stays while the entry is borrowed.
+        is_match.then(|| unsafe { &*self.structure::<K>() })
+    }
+
+    pub fn value(self) -> ValueRef<'e> {
+        // SAFETY: the kind identifies the type, and the value lives as long as the entry is borrowed.
+        unsafe {
+            match self.shape().kind {
+                BYTES => ValueRef::String(StringRef::Bytes(self.value_bytes())),
+                NUMBER => ValueRef::String(StringRef::Int(self.number())),
+                HEAP_STRING => ValueRef::String((*self.heap_ptr::<Text>()).view()),
+                LIST => ValueRef::List(&*self.structure()),
+                SET => ValueRef::Set(&*self.structure()),
+                HASH => ValueRef::Hash(&*self.structure()),
+                SORTED_SET => ValueRef::SortedSet(&*self.structure()),
+                CUSTOM => ValueRef::Custom(&*self.structure()),
+                _ => ValueRef::Stream(&*self.structure()),
+            }
+        }
+    }
+
+    /// The bytes allocated for key and value. O(1).
+    #[inline]
+    pub fn bytes(self) -> usize {
+        let shape = self.shape();
+        let heap_bytes = match shape.kind {
+            BYTES | NUMBER => 0,
+            _ => self.heap_value_bytes(),
+        };
+        shape.size() + heap_bytes
+    }
+
+    fn heap_value_bytes(self) -> usize {
+        match self.value() {
+            // SAFETY: an out-of-line string is a `Text`.
+            ValueRef::String(_) => {
+                let text = unsafe { &*self.heap_ptr::<Text>() };
+                good_size(size_of::<Text>()) + text.heap_bytes()
+            }
+            ValueRef::List(list) => list.heap_bytes(),
+            ValueRef::Set(set) => set.heap_bytes(),
+            ValueRef::Hash(hash) => Kind::heap_bytes(hash),
+            ValueRef::SortedSet(set) => set.heap_bytes(),
+            ValueRef::Stream(stream) => stream.heap_bytes(),
+            ValueRef::Custom(custom) => custom.heap_bytes(),
+        }
+    }
+}

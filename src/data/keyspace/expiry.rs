@@ -1,0 +1,278 @@
+//! The expiry index: key hashes in time buckets, with lazy deletion.
+//!
+//! A distant expiry is in a wide bucket, which is checked up to a quarter of the remaining time early. The item then
+//! moves to a narrower bucket, until it is due: five moves for an expiry an hour away. Each step does bounded work,
+//! however many keys expire at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use crate::rt::memory::good_size;
+
+use super::table::Hash64;
+
+/// The width of the narrowest buckets, which bounds how late an expired key is found.
+const NARROWEST_MS: u64 = 64;
+
+/// Expiries closer than this use the narrowest buckets.
+const NARROW_MS: u64 = 1024;
+
+/// Items per chunk: one page of memory, and the work of one sweep step.
+const CHUNK: usize = 256;
+
+/// Insertions between sweep steps, so that the sweep checks four items per insertion.
+const SWEEP_EVERY: u32 = CHUNK as u32 / 4;
+
+/// An index of expiry times. Deleting a key or changing its expiry leaves a stale item, so callers must check each item
+/// against its key. The index is derived from the table and is not replicated state.
+#[derive(Default)]
+pub struct ExpiryIndex {
+    /// Keyed by the time at which the bucket is checked.
+    buckets: BTreeMap<u64, VecDeque<Vec<Due>>>,
+    len: usize,
+    /// The bytes allocated for items.
+    bytes: usize,
+    /// The time of the last `pop_due`.
+    now_ms: u64,
+    sweep: Sweep,
+}
+
+/// A key's hash and its expiry in Unix ms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Due {
+    pub hash: Hash64,
+    pub at_ms: u64,
+}
+
+/// The position of the sweep for stale items.
+#[derive(Default)]
+struct Sweep {
+    bucket: u64,
+    /// The unswept chunks of that bucket.
+    chunks: usize,
+    /// Items inserted since the last step.
+    inserted: u32,
+}
+
+impl ExpiryIndex {
+    /// Adds an expiry. O(log buckets), with a few hundred buckets.
+    pub fn push(&mut self, due: Due) {
+        let left_ms = due.at_ms.saturating_sub(self.now_ms);
+        let check_ms = match left_ms {
+            ..NARROW_MS => due.at_ms.saturating_add(NARROWEST_MS) & !(NARROWEST_MS - 1),
+            _ => due.at_ms & !((1 << (left_ms / 4).ilog2()) - 1),
+        };
+        self.push_at(check_ms, due);
+    }
+
+    /// Adds an item to be checked from `check_ms` on.
+    pub fn push_at(&mut self, check_ms: u64, due: Due) {
+        put(
+            self.buckets.entry(check_ms).or_default(),
+            due,
+            &mut self.bytes,
+        );
+        self.len += 1;
+        self.sweep.inserted += 1;
+    }
+
+    /// Bytes that the items take. O(1).
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Samples `count` random items, or none if the index is empty. O(count + buckets).
+    pub fn sample(&self, count: usize, seed: u64) -> Vec<Due> {
+        let mut state = seed;
+        let mut draw = || {
+            state = state.wrapping_mul(0xD134_2543_DE82_EF95).wrapping_add(1);
+            ((u128::from(state) * self.len as u128) >> 64) as usize
+        };
+        let mut indexes: Vec<usize> = (0..count).map(|_| draw()).collect();
+        indexes.sort_unstable();
+        let (mut sampled, mut start) = (Vec::with_capacity(count), 0);
+        let mut indexes = indexes.into_iter().peekable();
+        for chunks in self.buckets.values() {
+            // All but the last are full.
+            let items = (chunks.len() - 1) * CHUNK + chunks.back().map_or(0, Vec::len);
+            while let Some(index) = indexes.next_if(|index| *index < start + items) {
+                let within = index - start;
+                let chunk = chunks.get(within / CHUNK);
+                sampled.extend(chunk.and_then(|chunk| chunk.get(within % CHUNK)).copied());
+            }
+            start += items;
+        }
+        sampled
+    }
+
+    /// Items, stale ones included.
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Pops an item that is due at `now_ms`, which may be stale. Each item visited costs one unit of `budget`; returns
+    /// `None` once it is 0.
+    pub fn pop_due(&mut self, now_ms: u64, budget: &mut usize) -> Option<Due> {
+        self.now_ms = now_ms;
+        while *budget > 0 {
+            let mut first = self.buckets.first_entry()?;
+            if *first.key() > now_ms {
+                return None;
+            }
+            let chunks = first.get_mut();
+            let due = chunks.back_mut().and_then(Vec::pop);
+            if chunks.back().is_none_or(Vec::is_empty) {
+                self.bytes -= chunks.pop_back().as_ref().map_or(0, bytes_of);
+            }
+            if chunks.is_empty() {
+                first.remove();
+            }
+            let Some(due) = due else { continue };
+            self.len -= 1;
+            *budget -= 1;
+            if due.at_ms <= now_ms {
+                return Some(due);
+            }
+            self.push(due);
+        }
+        None
+    }
+
+    /// Drops one chunk's stale items, if a step is due and the items far outnumber the `live` keys. Calls `prefetch`
+    /// with the chunk before `is_live`.
+    pub fn sweep(
+        &mut self,
+        live: usize,
+        prefetch: impl Fn(&[Due]),
+        is_live: impl Fn(&Due) -> bool,
+    ) {
+        if self.sweep.inserted < SWEEP_EVERY || self.len <= 2 * live + 2 * CHUNK {
+            return;
+        }
+        self.sweep.inserted = 0;
+        if self.sweep.chunks == 0 {
+            let after = (Bound::Excluded(self.sweep.bucket), Bound::Unbounded);
+            let next = self.buckets.range(after).next();
+            let Some((bucket, chunks)) = next.or(self.buckets.first_key_value()) else {
+                return;
+            };
+            (self.sweep.bucket, self.sweep.chunks) = (*bucket, chunks.len());
+        }
+        self.sweep.chunks -= 1;
+        let Some(chunks) = self.buckets.get_mut(&self.sweep.bucket) else {
+            self.sweep.chunks = 0;
+            return;
+        };
+        let mut chunk = chunks.pop_front().unwrap_or_default();
+        let before = chunk.len();
+        self.bytes -= bytes_of(&chunk);
+        prefetch(&chunk);
+        chunk.retain(is_live);
+        // A key that returned from a loan has two items.
+        chunk.sort_unstable();
+        chunk.dedup();
+        self.len -= before - chunk.len();
+        for due in chunk {
+            put(chunks, due, &mut self.bytes);
+        }
+        if chunks.is_empty() {
+            self.buckets.remove(&self.sweep.bucket);
+        }
+    }
+}
+
+/// Appends an item and adds any new allocation to `bytes`.
+fn put(chunks: &mut VecDeque<Vec<Due>>, due: Due, bytes: &mut usize) {
+    if chunks.back().is_none_or(|chunk| chunk.len() == CHUNK) {
+        chunks.push_back(Vec::new());
+    }
+    if let Some(chunk) = chunks.back_mut() {
+        *bytes -= bytes_of(chunk);
+        chunk.push(due);
+        *bytes += bytes_of(chunk);
+    }
+}
+
+fn bytes_of(chunk: &Vec<Due>) -> usize {
+    good_size(chunk.capacity() * size_of::<Due>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::keyspace::Table;
+
+    fn due(n: u64, at_ms: u64) -> Due {
+        let hash = Table::new(1).hash(&n.to_le_bytes());
+        Due { hash, at_ms }
+    }
+
+    /// Covers near and distant expiries, and bounds the number of items visited.
+    #[test]
+    fn items_are_popped_soon_after_they_are_due() {
+        let mut expiry = ExpiryIndex::default();
+        let start_ms = 1_700_000_000_000;
+        expiry.pop_due(start_ms, &mut 1);
+        let ahead = |n: u64| [n, n * 7 % 1000, n * 997 % 5_000_000, 40_000][n as usize % 4];
+        for n in 0..4000 {
+            expiry.push(due(n, start_ms + ahead(n)));
+        }
+        let (mut now_ms, mut popped, mut visited) = (start_ms, 0, 0);
+        while popped < 4000 {
+            let mut budget = 100;
+            while let Some(due) = expiry.pop_due(now_ms, &mut budget) {
+                assert!(due.at_ms <= now_ms && now_ms - due.at_ms <= NARROWEST_MS + 50);
+                popped += 1;
+            }
+            visited += 100 - budget;
+            if budget > 0 {
+                now_ms += 50;
+            }
+        }
+        assert_eq!((expiry.len(), expiry.buckets.len()), (0, 0));
+        assert_eq!(expiry.bytes(), 0);
+        assert!(visited < 4000 * 7, "{visited}");
+    }
+
+    /// A key that is repeatedly lent or given a new expiry uses at most a few chunks, and each step checks at most one.
+    #[test]
+    fn the_sweep_bounds_stale_items() {
+        let mut expiry = ExpiryIndex::default();
+        for round in 0..100_000u64 {
+            let last = round - round % 2;
+            expiry.push(due(1, 3_600_000 + last));
+            let checks = std::cell::Cell::new(0);
+            let is_live = |due: &Due| {
+                checks.set(checks.get() + 1);
+                due.at_ms == 3_600_000 + last
+            };
+            expiry.sweep(1, |_| {}, is_live);
+            assert!(checks.get() <= CHUNK);
+            assert!(expiry.len() <= 4 * CHUNK, "{} at {round}", expiry.len());
+        }
+        let chunks = expiry.buckets.values().flatten();
+        assert_eq!(expiry.bytes(), chunks.map(bytes_of).sum::<usize>());
+    }
+
+    /// Each item is drawn about as often as any other, however they are spread over the buckets.
+    #[test]
+    fn sampling_is_uniform() {
+        let mut expiry = ExpiryIndex::default();
+        for n in 0..2000u64 {
+            let ahead = if n < 1500 { 1 << 40 } else { 1 << (n % 40) };
+            expiry.push(due(n, ahead));
+        }
+        let mut counts = std::collections::HashMap::new();
+        let mut sampled = 0;
+        for seed in 0..40_000u64 {
+            for due in expiry.sample(5, seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
+                *counts.entry(due).or_insert(0) += 1;
+                sampled += 1;
+            }
+        }
+        assert_eq!((counts.len(), sampled), (2000, 200_000));
+        assert!(counts.values().all(|count| (50..170).contains(count)));
+        assert!(ExpiryIndex::default().sample(5, 1).is_empty());
+    }
+}

@@ -1,0 +1,129 @@
+//! One shard's keys: the table, expiry, SCAN, versions. Synchronous; touched by one task on one
+//! core.
+//!
+//! Invariants
+//! - A key past its expiry is absent for every reader, whether or not it was removed yet; only a
+//!   mutation removes it.
+//! - Each change stamps the key with the mutation's version (its log position), which is the same on every replica.
+//!   `WATCH` compares versions, and a checkpoint uses them to detect later changes.
+//! - A running checkpoint saves a key's old image before the key changes.
+//! - Commands change keys only through the write handle (`write_handle.rs`), which reports each change to the change
+//!   sink (`change_sink.rs`).
+//! - No replicated state depends on table order. Only the reads `SCAN`, `KEYS` and `RANDOMKEY` expose it.
+//!
+//! Not done here: slots, shards and loans (`shard/`), which keys a command touches (`command/`).
+
+mod access;
+mod capture;
+mod change_sink;
+mod compact;
+mod database;
+mod digest;
+mod dirty_keys;
+mod entry;
+mod expiry;
+mod image;
+mod lent;
+mod prefetch;
+mod propagation;
+mod read_sample;
+mod reload;
+mod table;
+mod tombstones;
+mod unowned_keys;
+mod victims;
+mod write_handle;
+
+pub use access::AccessTracking;
+pub use change_sink::{Change, ChangeSink, Event, Events};
+pub use compact::Compaction;
+pub use database::Database;
+pub use digest::OrderSlice;
+pub use entry::{Clock, Entry, EntryMeta, EntryRef};
+pub use image::Slice;
+pub use lent::Lent;
+pub use prefetch::PREFETCH_BATCH;
+pub use propagation::Propagated;
+pub use table::{Hash64, SCAN_ORDER_BITS, Table};
+pub use unowned_keys::DropCursor;
+pub use victims::{EvictionPool, Victim, Victims};
+pub use write_handle::{EntryMut, StringMut, ValueMut, WriteHandle};
+
+use crate::base::limits::DATABASES;
+
+use dirty_keys::DirtyKeys;
+
+/// The databases of one shard.
+pub struct Keyspace {
+    databases: Vec<Database>,
+}
+
+impl Keyspace {
+    /// An empty keyspace. `seed` fixes the order of the tables, so that SCAN's cursors outlive a
+    /// restart.
+    pub fn new(seed: u64) -> Self {
+        Keyspace {
+            databases: (0..DATABASES).map(|_| Database::new(seed)).collect(),
+        }
+    }
+
+    /// A stand-in without databases for a keyspace that has been moved out. Must not be used for lookups.
+    pub const fn placeholder() -> Self {
+        Keyspace {
+            databases: Vec::new(),
+        }
+    }
+
+    /// Database `index`, `0..16`.
+    #[inline]
+    pub fn db(&self, index: usize) -> &Database {
+        &self.databases[index]
+    }
+
+    #[inline]
+    pub fn db_mut(&mut self, index: usize) -> &mut Database {
+        &mut self.databases[index]
+    }
+
+    pub fn databases(&self) -> impl Iterator<Item = &Database> {
+        self.databases.iter()
+    }
+
+    /// As [`Database::record_accesses`], in every database.
+    pub fn record_accesses(&mut self, recording: AccessTracking) {
+        let databases = self.databases.iter_mut();
+        databases.for_each(|database| database.record_accesses(recording));
+    }
+
+    /// Moves all data out, including a running capture, and leaves empty tables with the same seed. O(databases).
+    pub fn take(&mut self) -> Keyspace {
+        let empty = self.databases.iter().map(Database::empty_like).collect();
+        Keyspace {
+            databases: std::mem::replace(&mut self.databases, empty),
+        }
+    }
+
+    /// Records that the keyspace was loaded from a checkpoint at `version`, so that the next checkpoint can be
+    /// incremental.
+    pub fn mark_loaded(&mut self, version: u64) {
+        for database in &mut self.databases {
+            database.dirty_keys = DirtyKeys::since(version);
+        }
+    }
+
+    /// Exchanges two databases (`SWAPDB`), which changes every key of both. O(1).
+    pub fn swap(&mut self, a: usize, b: usize, version: u64, sink: &mut ChangeSink) {
+        if a != b {
+            self.databases.swap(a, b);
+            for db in [a, b] {
+                self.databases[db].mark_swapped(version);
+                sink.record_database_event(Event::Swapped, db as u8);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod capture_tests;
+#[cfg(test)]
+mod write_handle_tests;

@@ -1,0 +1,126 @@
+//! The buffer of encoded commands that propagate changes to Redis replicas.
+//!
+//! The runner (`command/runner.rs`) fills it after each command if the listener requests
+//! [`Events::PROPAGATED`](super::Events). `command/propagation.rs` defines the form for each command.
+
+use crate::base::key_version::Version;
+use crate::base::merge::Batch;
+use crate::net::resp::encode_command;
+
+/// Propagated commands, in one shard's execution order.
+#[derive(Debug, Default)]
+pub struct Propagated {
+    bytes: Vec<u8>,
+    commands: Vec<CommandMeta>,
+    /// Commands were dropped, so replicas need a full resync.
+    has_overflowed: bool,
+}
+
+/// The metadata of one buffered command.
+#[derive(Debug, Clone, Copy)]
+struct CommandMeta {
+    /// The version of the mutation that produced the command.
+    version: Version,
+    db: u8,
+    /// The command's end offset in `bytes`.
+    end: usize,
+}
+
+impl Propagated {
+    /// The first word of a command that only a quorate replica gets, without this word. It carries stream state that
+    /// Redis 7.0 has no command for. Such an `XADD` replaces the plain one that follows it.
+    pub const LOSSLESS: &'static [u8] = b"__LOSSLESS";
+
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty() && !self.has_overflowed
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.has_overflowed
+    }
+
+    /// Drops all commands if those of the last mutation exceed `bytes_max`. O(log commands).
+    pub fn limit_last_mutation(&mut self, bytes_max: u64) {
+        if self.bytes.len() as u64 <= bytes_max {
+            return;
+        }
+        let last = self.commands.last().map(|meta| meta.version);
+        let earlier = { &self.commands }.partition_point(|meta| Some(meta.version) < last);
+        let start = earlier.checked_sub(1).map_or(0, |at| self.commands[at].end);
+        if (self.bytes.len() - start) as u64 > bytes_max {
+            self.clear();
+            self.has_overflowed = true;
+        }
+    }
+
+    /// Adds a command on database `db` for the mutation of this version. O(bytes).
+    pub fn put(&mut self, version: u64, db: u8, words: &[&[u8]]) {
+        encode_command(words, &mut self.bytes);
+        let end = self.bytes.len();
+        let version = Version(version);
+        self.commands.push(CommandMeta { version, db, end });
+    }
+
+    /// Adds a command that is encoded already.
+    pub fn put_encoded(&mut self, version: Version, db: u8, command: &[u8]) {
+        self.bytes.extend_from_slice(command);
+        let end = self.bytes.len();
+        self.commands.push(CommandMeta { version, db, end });
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.commands.clear();
+    }
+
+    /// The commands of one mutation, from number `at` on, each with its database.
+    pub fn mutation_at(&self, at: usize) -> impl ExactSizeIterator<Item = (u8, &[u8])> {
+        let rest = self.commands.get(at..).unwrap_or_default();
+        let version = self.version_at(at);
+        let same = rest.iter();
+        let count = same
+            .take_while(|meta| Some(meta.version) == version)
+            .count();
+        (at..at + count).map(|number| {
+            let meta = self.commands[number];
+            let start = match number {
+                0 => 0,
+                _ => self.commands[number - 1].end,
+            };
+            (meta.db, &self.bytes[start..meta.end])
+        })
+    }
+}
+
+impl Batch for Propagated {
+    fn version_at(&self, at: usize) -> Option<Version> {
+        self.commands.get(at).map(|meta| meta.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_stay_with_their_mutation() {
+        let mut propagated = Propagated::default();
+        propagated.put(7, 0, &[b"DEL", b"a"]);
+        propagated.put(7, 3, &[b"DEL", b"b"]);
+        propagated.put(9, 3, &[b"PING"]);
+        let of = |at: usize| -> Vec<(u8, &[u8])> { propagated.mutation_at(at).collect() };
+        assert_eq!(
+            of(0),
+            [
+                (0, &b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"[..]),
+                (3, b"*2\r\n$3\r\nDEL\r\n$1\r\nb\r\n"),
+            ]
+        );
+        assert_eq!(of(2), [(3, &b"*1\r\n$4\r\nPING\r\n"[..])]);
+        assert!(of(3).is_empty());
+        assert_eq!(
+            [propagated.version_at(1), propagated.version_at(3)],
+            [Some(Version(7)), None]
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Samples the keys read on this node, so that the leader's eviction policy can account for them.
+//!
+//! The sample is uniform over all reads between two reports, so it is likely to include hot keys.
+
+use crate::base::limits::READS_REPORTED;
+
+/// A reservoir sample of reads (Vitter's algorithm R).
+#[derive(Debug, Default)]
+pub struct ReadSample {
+    /// Whether reads should be recorded.
+    pub is_enabled: bool,
+    seen: u64,
+    keys: Vec<(u8, Box<[u8]>)>,
+}
+
+impl ReadSample {
+    /// Records that a key of database `db` was read; `seed` is random. O(1).
+    pub fn record(&mut self, db: u8, key: &[u8], seed: u64) {
+        self.seen += 1;
+        if self.keys.len() < READS_REPORTED {
+            return self.keys.push((db, key.into()));
+        }
+        let index = (u128::from(seed) * u128::from(self.seen)) >> 64;
+        if let Some(sampled) = self.keys.get_mut(index as usize) {
+            *sampled = (db, key.into());
+        }
+    }
+
+    /// Takes the sample and starts a new one.
+    pub fn take(&mut self) -> Vec<(u8, Box<[u8]>)> {
+        self.seen = 0;
+        std::mem::take(&mut self.keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hot_key_is_sampled_in_proportion_to_its_reads() {
+        let mut reads = ReadSample::default();
+        let mut seed = 1u64;
+        for at in 0..100_000u32 {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let key = if at % 4 == 0 { 0 } else { at };
+            reads.record(0, &key.to_le_bytes(), seed);
+        }
+        let sampled = reads.take();
+        assert_eq!(sampled.len(), READS_REPORTED);
+        let hot = sampled
+            .iter()
+            .filter(|(_, key)| **key == 0u32.to_le_bytes());
+        let share = hot.count() * 100 / READS_REPORTED;
+        assert!((15..35).contains(&share), "{share} %");
+        assert!(reads.take().is_empty());
+    }
+}

@@ -1,0 +1,39 @@
+//! Serializes and deserializes every value in place, for `DEBUG RELOAD`.
+
+use crate::data::value::{ImageReader, Text, Value};
+
+use super::{Database, Keyspace};
+
+impl Keyspace {
+    /// Round-trips every value through its checkpoint image, which should have no visible effect. O(bytes of the
+    /// keyspace).
+    ///
+    /// # Errors
+    /// Names the first key whose image cannot be read. It and the remaining keys are unchanged.
+    pub fn reload(&mut self) -> Result<(), String> {
+        self.databases.iter_mut().try_for_each(Database::reload)
+    }
+}
+
+impl Database {
+    fn reload(&mut self) -> Result<(), String> {
+        let keys = self.table.iter().map(|entry| Text::key(entry.key()));
+        let (keys, mut image) = (keys.collect::<Vec<Text>>(), Vec::new());
+        for key in keys {
+            let key = key.as_bytes();
+            let hash = self.table.hash(&key);
+            let Some(mut entry) = self.table.slot(hash, &key) else {
+                continue;
+            };
+            image.clear();
+            entry.view().value().write_image(&mut image);
+            let value = Value::read_image(&mut ImageReader::new(&image));
+            let value = value.map_err(|error| format!("'{}': {error:?}", key.escape_ascii()))?;
+            let expires_at_ms = entry.view().expires_at_ms();
+            let grown = entry.change(|entry| entry.set(value, expires_at_ms));
+            self.add_heap_bytes(grown);
+            self.schedule_field_expiry(&key, false);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,502 @@
+//! The key table: extendible hashing over small open-addressing segments.
+//!
+//! A directory of 2^depth slots points to segments of up to 2016 entries (`segment.rs`), made of cache-line buckets
+//! (`bucket.rs`). A full segment splits by the next hash bit, so growth pauses for about 40 microseconds, regardless of
+//! table size. Scans visit keys in hash order, which splits and merges preserve. A cursor is a position in that order,
+//! so a key that exists throughout a scan is visited exactly once.
+//!
+//! Invariants
+//! - Buckets own their entries, so borrowing a bucket borrows its entries.
+//! - All entries of a segment have their first `depth` bits of the order in common.
+//! - A segment whose keys cannot be told apart by more bits grows beyond its size instead of splitting.
+
+mod bucket;
+mod buckets;
+mod hash;
+mod segment;
+
+pub use bucket::Slot;
+
+pub use hash::Hash64;
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
+use crate::rt::memory::{good_size, prefetch};
+
+use super::entry::{Entry, EntryRef};
+use bucket::Bucket;
+use hash::KeyHasher;
+use segment::{GROWN_BUCKETS, SPLIT_BUCKETS, Segment, SlotIndex, for_each_hashed};
+
+/// Sibling segments merge when together they hold at most this many entries: half the merged segment's slots, and less
+/// than half the split threshold.
+const MERGE_ENTRIES_MAX: usize = 864;
+
+/// Limits the directory of each shard's database to 2^31 slots.
+const DEPTH_MAX: u8 = 31;
+
+/// The largest factor by which the directory may exceed the size that uniform hashes need. Only crafted collisions
+/// reach it.
+const SKEW_MAX: usize = 64;
+
+/// The number of top order bits that fit in a client's scan cursor. Entries that share them are returned together.
+pub const SCAN_ORDER_BITS: u32 = 38;
+
+const _: () = assert!(SCAN_ORDER_BITS >= DEPTH_MAX as u32);
+
+/// An entry's location, valid until the table changes.
+#[derive(Clone, Copy)]
+pub struct EntryPosition {
+    segment: u32,
+    slot: SlotIndex,
+}
+
+/// Keys to entries. A large one is freed on another thread.
+pub struct Table {
+    hasher: KeyHasher,
+    depth: u8,
+    /// Segment indexes. Empty until the first insertion.
+    directory: Vec<u32>,
+    segments: Vec<Segment>,
+    /// Indexes of segments freed by merges.
+    free: Vec<u32>,
+    /// The number of segments at the directory's depth. At zero, the directory can be halved.
+    deepest: usize,
+    len: usize,
+    /// Bytes of all buckets.
+    bucket_bytes: usize,
+}
+
+impl Table {
+    /// An empty table whose order is fixed by `seed`. Does not allocate.
+    pub fn new(seed: u64) -> Self {
+        Table {
+            hasher: KeyHasher::new(seed),
+            depth: 0,
+            directory: Vec::new(),
+            segments: Vec::new(),
+            free: Vec::new(),
+            deepest: 0,
+            len: 0,
+            bucket_bytes: 0,
+        }
+    }
+
+    /// Presizes an empty table, so that inserting `entries` entries needs no rehashing.
+    pub fn reserve(&mut self, entries: usize) {
+        /// The average load at which a segment of each size rarely overflows.
+        const SPLIT_ENTRIES: usize = 1450;
+        const GROWN_ENTRIES: usize = 1950;
+        if !self.is_empty() || entries <= GROWN_ENTRIES {
+            return;
+        }
+        let count = entries.div_ceil(GROWN_ENTRIES).next_power_of_two();
+        let buckets = if entries / count <= SPLIT_ENTRIES {
+            SPLIT_BUCKETS
+        } else {
+            GROWN_BUCKETS
+        };
+        self.depth = count.ilog2() as u8;
+        self.directory = (0..count as u32).collect();
+        self.segments = (0..count)
+            .map(|_| Segment::new(self.depth, buckets))
+            .collect();
+        (self.free, self.deepest) = (Vec::new(), count);
+        self.bucket_bytes = self.segments.iter().map(Segment::bytes).sum();
+    }
+
+    /// Rebuilds a table for which far too much was reserved. O(entries).
+    pub fn shrink_to_fit(&mut self) {
+        if self.segments.len() < 2 || self.len / self.segments.len() > MERGE_ENTRIES_MAX / 2 {
+            return;
+        }
+        let (segments, hasher) = (std::mem::take(&mut self.segments), self.hasher.clone());
+        (self.directory, self.free) = Default::default();
+        (self.depth, self.deepest, self.bucket_bytes, self.len) = (0, 0, 0, 0);
+        for mut segment in segments {
+            for_each_hashed(segment.take_all(), &hasher, |hash, entry| {
+                self.insert_new(hash, entry)
+            });
+        }
+    }
+
+    /// Entries in the table.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The hash of a key. O(length).
+    #[inline]
+    pub fn hash(&self, key: &[u8]) -> Hash64 {
+        self.hasher.hash(key)
+    }
+
+    #[inline]
+    fn directory_index(&self, order: u64) -> usize {
+        // Two shifts: a depth of 0 would shift by 64.
+        (order >> 1 >> (63 - self.depth)) as usize
+    }
+
+    #[inline]
+    fn segment_index(&self, order: u64) -> Option<u32> {
+        self.directory.get(self.directory_index(order)).copied()
+    }
+
+    #[inline]
+    fn segment(&self, order: u64) -> Option<&Segment> {
+        self.segments.get(self.segment_index(order)? as usize)
+    }
+
+    #[inline]
+    fn segment_mut(&mut self, order: u64) -> Option<&mut Segment> {
+        let number = self.segment_index(order)?;
+        self.segments.get_mut(number as usize)
+    }
+
+    /// Finds the position of `key`. O(1).
+    #[inline]
+    pub fn locate(&self, hash: Hash64, key: &[u8]) -> Option<EntryPosition> {
+        let segment = self.segment_index(hash.order())?;
+        let found = self.segments.get(segment as usize)?;
+        let (slot, _) = found.locate(hash, |entry| entry.has_key(key))?;
+        Some(EntryPosition { segment, slot })
+    }
+
+    /// The entry at a position.
+    #[inline]
+    pub fn at(&self, position: EntryPosition) -> Option<EntryRef<'_>> {
+        let segment = self.segments.get(position.segment as usize)?;
+        segment.get(position.slot)
+    }
+
+    /// The entry at a position, for changing anything but its key.
+    #[inline]
+    pub fn slot_at(&mut self, position: EntryPosition) -> Option<Slot<'_>> {
+        let segment = self.segments.get_mut(position.segment as usize)?;
+        segment.slot(position.slot)
+    }
+
+    /// The entry of `key`. O(1).
+    #[inline]
+    pub fn get(&self, hash: Hash64, key: &[u8]) -> Option<EntryRef<'_>> {
+        let segment = self.segment(hash.order())?;
+        let (_, entry) = segment.locate(hash, |entry| entry.has_key(key))?;
+        Some(entry)
+    }
+
+    /// The entry with this hash that `is_wanted`. O(1).
+    pub fn find(
+        &self,
+        hash: Hash64,
+        is_wanted: impl Fn(EntryRef<'_>) -> bool,
+    ) -> Option<EntryRef<'_>> {
+        let matches = |entry: EntryRef<'_>| is_wanted(entry) && self.hash(entry.key()) == hash;
+        let (_, entry) = self.segment(hash.order())?.locate(hash, matches)?;
+        Some(entry)
+    }
+
+    /// Visits the entries with this hash. O(1).
+    pub fn for_each_with_hash(&self, hash: Hash64, mut visit: impl FnMut(EntryRef<'_>)) {
+        let tagged = |entry: EntryRef<'_>| {
+            if self.hash(entry.key()) == hash {
+                visit(entry);
+            }
+            false
+        };
+        if let Some(segment) = self.segment(hash.order()) {
+            segment.locate(hash, tagged);
+        }
+    }
+
+    /// Prefetches the home bucket of `hash`. O(1).
+    #[inline]
+    pub fn prefetch_bucket(&self, hash: Hash64) {
+        if let Some(segment) = self.segment(hash.order()) {
+            prefetch(segment.bucket(hash));
+        }
+    }
+
+    /// Prefetches the home bucket's entries whose tag matches. O(1).
+    #[inline]
+    pub fn prefetch_entry(&self, hash: Hash64) {
+        if let Some(segment) = self.segment(hash.order()) {
+            // Never match, so that every candidate is prefetched.
+            segment.bucket(hash).find(hash.tag(), |entry| {
+                entry.prefetch();
+                false
+            });
+        }
+    }
+
+    /// The entry of `key` for changing anything but its key. O(1).
+    #[inline]
+    pub fn slot(&mut self, hash: Hash64, key: &[u8]) -> Option<Slot<'_>> {
+        self.slot_at(self.locate(hash, key)?)
+    }
+
+    /// Adds an entry whose key is not in the table. O(1) amortized; at worst one split.
+    #[inline]
+    pub fn insert_new(&mut self, hash: Hash64, mut entry: Entry) {
+        self.len += 1;
+        while let Some(segment) = self.segment_mut(hash.order()) {
+            match segment.insert(hash, entry) {
+                Ok(()) => return,
+                Err(returned) => entry = returned,
+            }
+            self.grow_or_split(hash);
+        }
+        self.directory = vec![0];
+        let mut first = Segment::new(0, 1);
+        first.add(hash, entry, &self.hasher);
+        self.bucket_bytes = first.bytes();
+        self.segments = vec![first];
+    }
+
+    /// Grows or splits the segment of `hash`.
+    #[cold]
+    fn grow_or_split(&mut self, hash: Hash64) {
+        let uniform_slots = self.len / 256 + 1;
+        let hasher = self.hasher.clone();
+        let Some(segment) = self.segment_mut(hash.order()) else {
+            return;
+        };
+        let may_split = segment.depth < DEPTH_MAX && 1 << segment.depth <= uniform_slots * SKEW_MAX;
+        if may_split && !segment.can_grow() {
+            return self.split(hash);
+        }
+        let before = segment.bytes();
+        segment.grow(&hasher);
+        let after = segment.bytes();
+        self.bucket_bytes = self.bucket_bytes + after - before;
+    }
+
+    /// Takes the entry of `key` out. O(1) amortized.
+    pub fn remove(&mut self, hash: Hash64, key: &[u8]) -> Option<Entry> {
+        let hasher = self.hasher.clone();
+        let segment = self.segment_mut(hash.order())?;
+        let entry = segment.remove(hash, key)?;
+        let (len, depth, before) = (segment.len(), segment.depth, segment.bytes());
+        if segment.should_shrink() {
+            segment.shrink(&hasher);
+            let after = segment.bytes();
+            self.bucket_bytes = self.bucket_bytes + after - before;
+        }
+        self.len -= 1;
+        if depth > 0 && len <= MERGE_ENTRIES_MAX / 2 {
+            self.merge(hash);
+        } else if self.len == 0 && self.depth > 0 {
+            (self.directory, self.segments, self.free) = Default::default();
+            (self.depth, self.deepest, self.bucket_bytes) = (0, 0, 0);
+        }
+        Some(entry)
+    }
+
+    /// Splits the segment of `hash` by the next bit of its hashes.
+    fn split(&mut self, hash: Hash64) {
+        let old = self.directory[self.directory_index(hash.order())];
+        let mut full = std::mem::take(&mut self.segments[old as usize]);
+        let depth = full.depth + 1;
+        if depth > self.depth {
+            self.directory = self
+                .directory
+                .iter()
+                .flat_map(|&segment| [segment, segment])
+                .collect();
+            (self.depth, self.deepest) = (depth, 0);
+        }
+        self.deepest += if depth == self.depth { 2 } else { 0 };
+        self.bucket_bytes -= full.bytes();
+        let mut halves = [(); 2].map(|()| Segment::new(depth, SPLIT_BUCKETS));
+        let bit = 64 - depth;
+        for_each_hashed(full.take_all(), &self.hasher, |hash, entry| {
+            let half = &mut halves[(hash.order() >> bit & 1) as usize];
+            half.add(hash, entry, &self.hasher);
+        });
+        let [lower, upper] = halves;
+        self.bucket_bytes += lower.bytes() + upper.bytes();
+        self.segments[old as usize] = lower;
+        let new = self.add_segment(upper);
+        let slots = self.directory_range(hash, depth - 1);
+        let middle = slots.start + slots.len() / 2;
+        self.directory[middle..slots.end].fill(new);
+    }
+
+    fn add_segment(&mut self, segment: Segment) -> u32 {
+        match self.free.pop() {
+            Some(index) => {
+                self.segments[index as usize] = segment;
+                index
+            }
+            None => {
+                self.segments.push(segment);
+                self.segments.len() as u32 - 1
+            }
+        }
+    }
+
+    /// The directory slots that share their first `depth` bits with `hash`.
+    fn directory_range(&self, hash: Hash64, depth: u8) -> std::ops::Range<usize> {
+        let width = 1usize << (self.depth - depth);
+        let start = self.directory_index(hash.order()) & !(width - 1);
+        start..start + width
+    }
+
+    /// Joins the segment of `hash` with its sibling when both are nearly empty.
+    fn merge(&mut self, hash: Hash64) {
+        let target = self.directory[self.directory_index(hash.order())];
+        let depth = self.segments[target as usize].depth;
+        let slots = self.directory_range(hash, depth - 1);
+        let own = self.directory_range(hash, depth);
+        let sibling_slot = match own.start == slots.start {
+            true => own.end,
+            false => slots.start,
+        };
+        let sibling = self.directory[sibling_slot];
+        let pair = [target, sibling].map(|number| &self.segments[number as usize]);
+        if pair[1].depth != depth || pair[0].len() + pair[1].len() > MERGE_ENTRIES_MAX {
+            return;
+        }
+        self.bucket_bytes -= pair[0].bytes() + pair[1].bytes();
+        let mut entries = self.segments[target as usize].take_all();
+        entries.append(&mut std::mem::take(&mut self.segments[sibling as usize]).take_all());
+        let merged = Segment::of(depth - 1, SPLIT_BUCKETS, entries, &self.hasher);
+        self.bucket_bytes += merged.bytes();
+        self.segments[target as usize] = merged;
+        self.directory[slots].fill(target);
+        self.free.push(sibling);
+        if depth == self.depth {
+            self.deepest -= 2;
+            self.shrink_directory();
+        }
+    }
+
+    /// Halves the directory while no segment needs its full depth.
+    fn shrink_directory(&mut self) {
+        while self.deepest == 0 && self.depth > 0 {
+            self.depth -= 1;
+            self.directory = self.directory.iter().copied().step_by(2).collect();
+            let is_deepest = |segment: &&Segment| segment.depth == self.depth;
+            self.deepest = self.segments.iter().filter(is_deepest).count();
+        }
+    }
+
+    /// Visits about `count` entries from `cursor` on, in scan order, including expired ones. Returns the next cursor,
+    /// or 0 at the end. Only the cursor's top [`SCAN_ORDER_BITS`] bits can be set.
+    ///
+    /// O(count + a few buckets).
+    pub fn scan<'t>(
+        &'t self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(EntryRef<'t>),
+    ) -> u64 {
+        let mut at = cursor;
+        let mut visited = 0;
+        while let Some(segment) = self.segment(at) {
+            // Estimate the range of this segment that holds the remaining entries to visit.
+            let width = u64::MAX >> segment.depth;
+            let parts = (segment.len() / count.saturating_sub(visited).max(1)) as u64 + 1;
+            let upto = match parts {
+                1 => at | width,
+                _ => {
+                    (at | width).min(at.saturating_add(width / parts) | u64::MAX >> SCAN_ORDER_BITS)
+                }
+            };
+            segment.for_each_between((at, upto), &self.hasher, |entry| {
+                visited += 1;
+                visit(entry);
+            });
+            match upto.checked_add(1) {
+                None => return 0,
+                Some(next) => at = next,
+            }
+            if visited >= count {
+                return at;
+            }
+        }
+        0
+    }
+
+    /// Mutably visits the entries whose order is in `first..=last`.
+    ///
+    /// O(entries + a segment's size at either end).
+    pub fn for_each_between(&mut self, first: u64, last: u64, mut visit: impl FnMut(Slot<'_>)) {
+        let hasher = self.hasher.clone();
+        let mut at = first;
+        while let Some(segment) = self.segment_mut(at) {
+            let end = (at | u64::MAX >> segment.depth).min(last);
+            segment.for_each_slot(|slot| {
+                if (at..=end).contains(&hasher.hash(slot.view().key()).order()) {
+                    visit(slot);
+                }
+            });
+            match end.checked_add(1) {
+                Some(next) if next <= last => at = next,
+                _ => return,
+            }
+        }
+    }
+
+    /// Mutably visits the entries of segment `segment_index`. Returns false if there is no such segment. O(segment size).
+    pub fn for_each_in_segment(&mut self, number: usize, visit: impl FnMut(Slot<'_>)) -> bool {
+        let Some(segment) = self.segments.get_mut(number) else {
+            return false;
+        };
+        segment.for_each_slot(visit);
+        true
+    }
+
+    /// Iterates over all entries in unspecified order.
+    pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        self.segments.iter().flat_map(Segment::entries)
+    }
+
+    /// An entry picked by `seed`: evenly among segments, then within one. `None` when empty.
+    pub fn pick(&self, seed: u64) -> Option<EntryRef<'_>> {
+        let slots = self.directory.len();
+        let start = (seed >> 32) as usize % slots.max(1);
+        (0..slots)
+            .map(|step| &self.segments[self.directory[(start + step) % slots] as usize])
+            .find_map(|segment| segment.pick(seed.rotate_left(32)))
+    }
+
+    /// Samples about `count` consecutive entries from a random position. Neighbours are related only by their hashes.
+    /// O(count).
+    pub fn sample(&self, count: usize, seed: u64) -> Vec<EntryRef<'_>> {
+        let count = count.min(self.len);
+        let mut sampled = Vec::with_capacity(count);
+        let mut at = seed;
+        while sampled.len() < count
+            && let Some(segment) = self.segment(at)
+        {
+            let buckets = segment.buckets_from(at);
+            let entries = buckets.iter().flat_map(Bucket::entries);
+            sampled.extend(entries.take(count - sampled.len()));
+            at = (at | u64::MAX >> segment.depth).wrapping_add(1);
+        }
+        sampled.iter().copied().for_each(EntryRef::prefetch);
+        sampled
+    }
+
+    /// Bytes of the table itself, without the entries. O(1).
+    pub fn bytes(&self) -> usize {
+        good_size(self.directory.capacity() * size_of::<u32>())
+            + good_size(self.segments.capacity() * size_of::<Segment>())
+            + self.bucket_bytes
+    }
+}
+
+impl Drop for Table {
+    fn drop(&mut self) {
+        if self.len > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.segments));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

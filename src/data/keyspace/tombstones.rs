@@ -1,0 +1,93 @@
+//! The version of the last deletion in each slot, so that `WATCH` detects that an absent key was created and deleted
+//! again.
+//!
+//! Slots are the same on all replicas, regardless of shard count and table seed. Keys in one slot may abort each
+//! other's transactions, but they do so on every replica.
+
+use std::sync::Arc;
+
+use crate::base::slot::SLOTS;
+
+const BLOCK_SLOTS: usize = 256;
+const BLOCKS: usize = SLOTS / BLOCK_SLOTS;
+
+/// Flag in a version: the key was last written at that version and has since expired.
+const EXPIRED_BIT: u64 = 1 << 63;
+
+/// The version of an expired key that was last written at `version`. It does not depend on when the key is removed.
+pub(super) fn expired_version(version: u64) -> u64 {
+    version | EXPIRED_BIT
+}
+
+/// The later of two deletions. An expiry sorts directly after the key's last write.
+pub(super) fn later(a: u64, b: u64) -> u64 {
+    if a.rotate_left(1) < b.rotate_left(1) {
+        b
+    } else {
+        a
+    }
+}
+
+/// The tombstones of 256 neighbouring slots.
+pub(super) type Block = Arc<[u64; BLOCK_SLOTS]>;
+
+/// A version for each slot in which a key was deleted.
+#[derive(Default)]
+pub(super) struct Tombstones {
+    /// The version of the last flush or swap of the database, a lower bound for every slot.
+    cleared_version: u64,
+    /// Allocated lazily, and shared copy-on-write with a running capture.
+    blocks: Vec<Option<Block>>,
+}
+
+impl Tombstones {
+    /// Records that a key of `slot` was deleted. O(1).
+    pub fn record(&mut self, slot: u16, version: u64) {
+        if self.blocks.is_empty() {
+            self.blocks = vec![None; BLOCKS];
+        }
+        let block =
+            self.blocks[slot as usize / BLOCK_SLOTS].get_or_insert_with(|| Arc::new([0; _]));
+        Arc::make_mut(block)[slot as usize % BLOCK_SLOTS] = version;
+    }
+
+    /// Records a deletion unless a later one is known.
+    pub fn merge(&mut self, slot: u16, version: u64) {
+        let known = self.of(slot);
+        if later(known, version) != known {
+            self.record(slot, version);
+        }
+    }
+
+    /// When a key of `slot` was last deleted; 0 = never.
+    pub fn of(&self, slot: u16) -> u64 {
+        let block = self.blocks.get(slot as usize / BLOCK_SLOTS);
+        let version = block
+            .and_then(Option::as_ref)
+            .map_or(0, |block| block[slot as usize % BLOCK_SLOTS]);
+        later(version, self.cleared_version)
+    }
+
+    /// Records that all keys were deleted. O(1).
+    pub fn clear(&mut self, version: u64) {
+        self.cleared_version = version;
+        self.blocks.clear();
+    }
+
+    /// Records a flush without discarding the per-slot versions, which may be later.
+    pub fn merge_cleared(&mut self, version: u64) {
+        self.cleared_version = self.cleared_version.max(version);
+    }
+
+    pub fn cleared_version(&self) -> u64 {
+        self.cleared_version
+    }
+
+    /// The allocated blocks, each with its first slot. Cloning one is O(1); a later deletion copies it.
+    pub fn blocks(&self) -> impl Iterator<Item = (u16, &Block)> {
+        (0u16..)
+            .step_by(BLOCK_SLOTS)
+            .zip(&self.blocks)
+            .filter_map(|(slot, block)| Some((slot, block.as_ref()?)))
+    }
+}

@@ -1,0 +1,61 @@
+//! Dropping the keys of slots that another group serves.
+
+use crate::base::limits::DATABASES;
+use crate::base::slot::{SlotRange, slot_of};
+
+use super::{Database, Keyspace, OrderSlice};
+
+/// The position of [`Keyspace::drop_unowned`].
+#[derive(Debug, Default)]
+pub struct DropCursor {
+    db: usize,
+    order: u64,
+}
+
+impl DropCursor {
+    #[inline]
+    pub fn is_at_end(&self) -> bool {
+        self.db == DATABASES
+    }
+}
+
+impl Keyspace {
+    /// Removes the keys of `slice` that lie outside `slots`, and returns how many keys it had.
+    pub fn retain_slots(&mut self, slice: OrderSlice, slots: SlotRange) -> usize {
+        let (mut visited, mut unowned) = (0, Vec::new());
+        self.for_each_in(slice, |db, entry| {
+            visited += 1;
+            if !slots.contains(slot_of(entry.key())) {
+                unowned.push((db, entry.key().to_vec()));
+            }
+        });
+        for (db, key) in unowned {
+            self.db_mut(db.into()).drop_key(&key);
+        }
+        visited
+    }
+
+    /// Visits about `count` keys from `cursor` on, and removes those outside `slots`. O(count).
+    pub fn drop_unowned(&mut self, cursor: &mut DropCursor, slots: SlotRange, count: usize) {
+        let (mut visited, mut unowned) = (0, Vec::new());
+        while visited < count && !cursor.is_at_end() {
+            let database = self.db_mut(cursor.db);
+            cursor.order = database.table.scan(cursor.order, count - visited, |entry| {
+                visited += 1;
+                if !slots.contains(slot_of(entry.key())) {
+                    unowned.push(entry.key().to_vec());
+                }
+            });
+            unowned.drain(..).for_each(|key| database.drop_key(&key));
+            cursor.db += usize::from(cursor.order == 0);
+        }
+    }
+}
+
+impl Database {
+    /// The key lives on in another group, so there is no event and no tombstone; only the next checkpoint learns of it.
+    fn drop_key(&mut self, key: &[u8]) {
+        self.unlink(key);
+        self.dirty_keys.record_removal(key);
+    }
+}

@@ -1,0 +1,178 @@
+//! Selects keys for eviction. As in Redis, it takes the best of a random sample and a pool of earlier candidates.
+//!
+//! Nothing is removed here. A key is not selected again while its removal may be in flight.
+
+use std::collections::HashMap;
+
+use crate::base::config::{Eviction, EvictionOrder};
+use crate::base::limits::{EVICTION_SCAN_KEYS, VICTIMS_VALID_MS};
+
+use super::{Clock, Database, EntryRef, Hash64, Keyspace};
+
+/// The size of the candidate pool, as in Redis.
+const POOL_KEYS: usize = 16;
+
+/// A key selected for eviction.
+#[derive(Debug, Clone)]
+pub struct Victim {
+    /// Higher scores are evicted first.
+    pub score: u64,
+    pub db: u8,
+    /// The memory that evicting the key frees.
+    pub bytes: u64,
+    pub version: u64,
+    pub key: Box<[u8]>,
+}
+
+/// The result of one search.
+#[derive(Debug, Default)]
+pub struct Victims {
+    pub found: Vec<Victim>,
+    /// No key is eligible for eviction.
+    pub none_left: bool,
+}
+
+/// The state carried between searches.
+#[derive(Debug, Default)]
+pub struct EvictionPool {
+    /// Sorted by ascending score.
+    candidates: Vec<Candidate>,
+    /// Keys whose removal may be in flight.
+    chosen: HashMap<(u8, Hash64), Chosen>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    score: u64,
+    db: u8,
+    hash: Hash64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Chosen {
+    version: u64,
+    at_ms: u64,
+}
+
+impl EvictionPool {
+    fn offer(&mut self, candidate: Candidate) {
+        let is_known = |other: &Candidate| (other.db, other.hash) == (candidate.db, candidate.hash);
+        if self.candidates.iter().any(is_known) {
+            return;
+        }
+        let index = self
+            .candidates
+            .partition_point(|other| other.score < candidate.score);
+        if self.candidates.len() < POOL_KEYS {
+            self.candidates.insert(index, candidate);
+        } else if index > 0 {
+            // Drop the lowest-scoring candidate.
+            self.candidates.rotate_left(1);
+            self.candidates.pop();
+            self.candidates.insert(index - 1, candidate);
+        }
+    }
+}
+
+impl Keyspace {
+    /// Selects keys that free `bytes` bytes, sampling about [`EVICTION_SCAN_KEYS`] keys at most. `next_seed` supplies random
+    /// numbers.
+    pub fn find_victims(
+        &self,
+        pool: &mut EvictionPool,
+        eviction: &Eviction,
+        bytes: u64,
+        now_ms: u64,
+        mut next_seed: impl FnMut() -> u64,
+    ) -> Victims {
+        let mut victims = Victims::default();
+        let Some(policy) = eviction.policy else {
+            return victims;
+        };
+        pool.chosen.retain(|(db, hash), one| {
+            let entry = self.find(*db, *hash);
+            let is_same = entry.is_some_and(|entry| entry.version() == one.version);
+            is_same && now_ms.saturating_sub(one.at_ms) <= 2 * VICTIMS_VALID_MS
+        });
+        let count = |db: &Database| match policy.volatile {
+            true => db.volatile(),
+            false => db.len(),
+        };
+        let all: usize = self.databases().map(count).sum();
+        victims.none_left = all == 0;
+        let samples = eviction.samples as usize;
+        let (mut budget, mut freed) = (EVICTION_SCAN_KEYS, 0);
+        while freed < bytes && budget > 0 && all > 0 {
+            budget = budget.saturating_sub(samples);
+            // Pick a database with probability proportional to its key count.
+            let (index, seed) = (next_seed() as usize % all, next_seed());
+            let mut before = 0;
+            let db = self.databases().position(|db| {
+                before += count(db);
+                index < before
+            });
+            let db = db.unwrap_or(0);
+            let database = self.db(db);
+            for (at, entry) in (0..).zip(database.sample(samples, policy.volatile, seed)) {
+                let candidate = Candidate {
+                    score: eviction_score(
+                        entry,
+                        policy.order,
+                        eviction,
+                        now_ms,
+                        seed.rotate_left(at),
+                    ),
+                    db: db as u8,
+                    hash: database.table().hash(entry.key()),
+                };
+                if !pool.chosen.contains_key(&(candidate.db, candidate.hash)) {
+                    pool.offer(candidate);
+                }
+            }
+            let Some(Candidate { score, db, hash }) = pool.candidates.pop() else {
+                continue;
+            };
+            let is_volatile = |entry: &EntryRef<'_>| entry.expires_at_ms() != 0;
+            let entry = self.find(db, hash);
+            let Some(entry) = entry.filter(|entry| !policy.volatile || is_volatile(entry)) else {
+                continue;
+            };
+            let (version, at_ms) = (entry.version(), now_ms);
+            pool.chosen.insert((db, hash), Chosen { version, at_ms });
+            freed += entry.bytes() as u64;
+            victims.found.push(Victim {
+                score,
+                db,
+                bytes: entry.bytes() as u64,
+                version,
+                key: entry.key().into(),
+            });
+        }
+        victims
+    }
+
+    fn find(&self, db: u8, hash: Hash64) -> Option<EntryRef<'_>> {
+        self.db(db.into()).table().find(hash, |_| true)
+    }
+}
+
+/// An entry's eviction score. An entry without a clock has not been accessed under this policy, so it scores highest.
+fn eviction_score(
+    entry: EntryRef<'_>,
+    first: EvictionOrder,
+    eviction: &Eviction,
+    now_ms: u64,
+    seed: u64,
+) -> u64 {
+    match first {
+        EvictionOrder::LeastRecentlyUsed => {
+            entry.clock().map_or(u64::MAX, |clock| clock.idle_s(now_ms))
+        }
+        EvictionOrder::LeastFrequentlyUsed => {
+            let uses = |clock: Clock| clock.frequency(now_ms, eviction.lfu_decay_minutes);
+            255 - u64::from(entry.clock().map_or(0, uses))
+        }
+        EvictionOrder::Random => seed,
+        EvictionOrder::ShortestLived => u64::MAX - entry.expires_at_ms(),
+    }
+}

@@ -1,0 +1,437 @@
+//! The write handle: the only way to change a database's keys.
+//!
+//! Every change stamps the key with the version, passes its old image to a running checkpoint, updates the expiry and
+//! byte counts, and records an event in the change sink. This module does that for all commands, together with
+//! `Database::prepare_write`, `insert` and `unlink`.
+
+use std::ops::{Deref, DerefMut};
+
+use crate::base::slot::slot_of;
+use crate::data::value::{Kind, Structure, Text, Value};
+
+use super::access::AccessTracker;
+use super::capture::Capture;
+use super::change_sink::{ChangeSink, Event};
+use super::database::{Database, is_volatile_hash};
+use super::dirty_keys::DirtyKeys;
+use super::entry::{Entry, growth};
+use super::table::{EntryPosition, Hash64, Slot};
+use super::tombstones::expired_version;
+
+/// Changes keys of one database, on behalf of one command.
+pub struct WriteHandle<'g> {
+    database: &'g mut Database,
+    sink: &'g mut ChangeSink,
+    /// The database's number.
+    db: u8,
+    /// The time of the mutation.
+    now_ms: u64,
+    /// The mutation's log position.
+    version: u64,
+    is_legacy: bool,
+}
+
+/// An existing key, for reading or changing.
+pub struct EntryMut<'g> {
+    entry: Slot<'g>,
+    hash: Hash64,
+    version: u64,
+    now_ms: u64,
+    capture: Option<&'g mut Capture>,
+    accesses: &'g mut AccessTracker,
+    dirty_keys: &'g mut DirtyKeys,
+    heap_bytes: &'g mut usize,
+    volatile_hashes: &'g mut usize,
+    sink: &'g mut ChangeSink,
+    db: u8,
+}
+
+/// A mutably borrowed structure. Updates the memory accounting on drop.
+pub struct ValueMut<'g, K: Kind> {
+    value: &'g mut K,
+    bytes_before: usize,
+    heap_bytes: &'g mut usize,
+    was_volatile: bool,
+    volatile_hashes: &'g mut usize,
+}
+
+/// A string being changed, accounted for as [`ValueMut`].
+pub struct StringMut<'g> {
+    entry: Slot<'g>,
+    bytes_before: usize,
+    heap_bytes: &'g mut usize,
+}
+
+impl<'g> WriteHandle<'g> {
+    /// A handle to `database`, number `db`, for a mutation with this time and version.
+    #[inline]
+    pub fn new(
+        database: &'g mut Database,
+        sink: &'g mut ChangeSink,
+        db: usize,
+        now_ms: u64,
+        version: u64,
+    ) -> Self {
+        WriteHandle {
+            database,
+            sink,
+            db: db as u8,
+            now_ms,
+            version,
+            is_legacy: false,
+        }
+    }
+
+    /// Sets whether key versions change as in release 1d47c92 ([`crate::base::legacy`]).
+    #[inline]
+    pub fn legacy(self, is_legacy: bool) -> Self {
+        WriteHandle { is_legacy, ..self }
+    }
+
+    /// The entry of `key`. Removes it when it is past its expiry. O(1).
+    #[inline]
+    pub fn entry(mut self, key: &[u8]) -> Option<EntryMut<'g>> {
+        let hash = self.database.table.hash(key);
+        let position = self.database.table.locate(hash, key)?;
+        let entry = self.database.table.at(position)?;
+        if entry.is_expired(self.now_ms) {
+            self.remove(key);
+            return None;
+        }
+        self.entry_at(hash, position)
+    }
+
+    #[inline]
+    fn entry_at(self, hash: Hash64, position: EntryPosition) -> Option<EntryMut<'g>> {
+        let database = self.database;
+        Some(EntryMut {
+            entry: database.table.slot_at(position)?,
+            hash,
+            version: self.version,
+            now_ms: self.now_ms,
+            capture: database.capture.as_deref_mut(),
+            accesses: &mut database.accesses,
+            dirty_keys: &mut database.dirty_keys,
+            heap_bytes: &mut database.heap_bytes,
+            volatile_hashes: &mut database.volatile_hashes,
+            sink: self.sink,
+            db: self.db,
+        })
+    }
+
+    /// Returns the entry of `key`, created with `create` if absent, and whether it was created. O(1).
+    #[inline]
+    fn entry_or(
+        mut self,
+        key: &[u8],
+        create: impl FnOnce() -> Value,
+    ) -> Option<(EntryMut<'g>, bool)> {
+        let hash = self.database.table.hash(key);
+        let table = &self.database.table;
+        let is_live = |position: &EntryPosition| {
+            let entry = table.at(*position);
+            entry.is_some_and(|entry| !entry.is_expired(self.now_ms))
+        };
+        if let Some(position) = table.locate(hash, key).filter(is_live) {
+            return Some((self.entry_at(hash, position)?, false));
+        }
+        self.set(key, create(), 0);
+        let position = self.database.table.locate(hash, key)?;
+        Some((self.entry_at(hash, position)?, true))
+    }
+
+    /// Returns the structure at `key`, created with `create` if absent. `None` if the key has another type. O(1).
+    pub fn change_or_create<K: Structure>(
+        self,
+        key: &[u8],
+        create: impl FnOnce() -> K,
+    ) -> Option<ValueMut<'g, K>> {
+        match self.entry_or(key, || create().into_value())? {
+            (entry, false) => entry.change(),
+            (entry, true) => ValueMut::new(entry),
+        }
+    }
+
+    /// Returns the string at `key`, created empty if absent. `None` if the key has another type. O(1).
+    pub fn change_or_create_string(self, key: &[u8]) -> Option<StringMut<'g>> {
+        match self.entry_or(key, || Value::String(Text::key(b"")))? {
+            (entry, false) => entry.change_string(),
+            (entry, true) => Some(StringMut::new(entry.entry, entry.heap_bytes)),
+        }
+    }
+
+    /// Sets `key` to `value`, replacing any old value. An `expires_at_ms` of 0 means no expiry. O(1).
+    pub fn set(&mut self, key: &[u8], value: Value, expires_at_ms: u64) {
+        let hash = self.database.table.hash(key);
+        let (version, now_ms) = (self.version, self.now_ms);
+        let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
+            let meta = self.database.new_meta(expires_at_ms, version, now_ms);
+            return self.create(hash, Entry::new(key, value, meta));
+        };
+        let before_ms = entry.view().expires_at_ms();
+        let is_volatile = matches!(&value, Value::Hash(hash) if hash.next_expiry_ms().is_some());
+        let was_volatile_hash = is_volatile_hash(entry.view());
+        let grown = entry.change(|entry| entry.set(value, expires_at_ms));
+        self.database.volatile_hashes += usize::from(is_volatile);
+        self.database.volatile_hashes -= usize::from(was_volatile_hash);
+        let was_expired = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.record_overwrite(self.db, key, was_expired);
+        if expires_at_ms != 0 {
+            self.sink.record(Event::ExpirySet, self.db, key);
+        }
+        self.database.add_heap_bytes(grown);
+        self.database.update_expiry(hash, before_ms, expires_at_ms);
+        if is_volatile {
+            self.database.schedule_field_expiry(key, false);
+        }
+    }
+
+    /// Sets `key` to a string without expiry, as plain `SET` does. Takes one lookup, and no allocation if the old value
+    /// had a similar length.
+    #[inline]
+    pub fn set_string(&mut self, key: &[u8], bytes: &[u8]) {
+        let hash = self.database.table.hash(key);
+        let has_volatile_hashes = self.database.volatile_hashes != 0;
+        let (version, now_ms) = (self.version, self.now_ms);
+        let Some(mut entry) = self.database.prepare_write(hash, key, version, now_ms) else {
+            let meta = self.database.new_meta(0, version, now_ms);
+            return self.create(hash, Entry::of_string(key, bytes, meta));
+        };
+        let before_ms = entry.view().expires_at_ms();
+        let was_volatile_hash = has_volatile_hashes && is_volatile_hash(entry.view());
+        let grown = entry.change(|entry| entry.set_string(bytes));
+        if was_volatile_hash {
+            self.database.volatile_hashes -= 1;
+        }
+        let was_expired = before_ms != 0 && before_ms <= self.now_ms;
+        self.sink.record_overwrite(self.db, key, was_expired);
+        self.database.add_heap_bytes(grown);
+        if before_ms != 0 {
+            self.database.update_expiry(hash, before_ms, 0);
+        }
+    }
+
+    fn create(&mut self, hash: Hash64, entry: Entry) {
+        let created = entry.view();
+        self.sink.record(Event::Created, self.db, created.key());
+        if created.expires_at_ms() != 0 {
+            self.sink.record(Event::ExpirySet, self.db, created.key());
+        }
+        self.database.insert(hash, entry);
+    }
+
+    /// Sets the expiry of an existing key. 0 removes it, which is a no-op if there is none. Returns whether the key
+    /// exists.
+    pub fn set_expiry(&mut self, key: &[u8], expires_at_ms: u64) -> bool {
+        let hash = self.database.table.hash(key);
+        let Some(entry) = self.database.table.get(hash, key) else {
+            return false;
+        };
+        let before_ms = entry.expires_at_ms();
+        if expires_at_ms == 0 && before_ms == 0 && !self.is_legacy {
+            return true;
+        }
+        let prepared = self
+            .database
+            .prepare_write(hash, key, self.version, self.now_ms);
+        if let Some(mut entry) = prepared {
+            let grown = entry.change(|entry| entry.set_expiry(expires_at_ms));
+            let event = match expires_at_ms {
+                0 => Event::ExpiryRemoved,
+                _ => Event::ExpirySet,
+            };
+            self.sink.record(event, self.db, key);
+            self.database.add_heap_bytes(grown);
+        }
+        self.database.update_expiry(hash, before_ms, expires_at_ms);
+        true
+    }
+
+    /// Records a secondary event, by its Redis name, for a key that this mutation changed.
+    #[inline]
+    pub fn record_secondary(&mut self, key: &[u8], name: &'static str) {
+        self.sink.record(Event::Secondary(name), self.db, key);
+    }
+
+    /// Schedules a hash's next field expiry. Call after each change that may have made it earlier. With
+    /// `only_if_earlier`, a later expiry is not rescheduled. O(1).
+    pub fn schedule_field_expiry(&mut self, key: &[u8], only_if_earlier: bool) {
+        self.database.schedule_field_expiry(key, only_if_earlier);
+    }
+
+    /// Removes a key and returns its entry, unless it had expired. Removing an expired key is not a change, since it
+    /// was already absent. O(1).
+    pub fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        self.remove_as(key, Event::Removed)
+    }
+
+    /// Like [`WriteHandle::remove`], but records `event`.
+    fn remove_as(&mut self, key: &[u8], event: Event) -> Option<Entry> {
+        let entry = self.database.unlink(key)?;
+        self.database.dirty_keys.record_removal(key);
+        let tombstones = &mut self.database.tombstones;
+        if entry.view().is_expired(self.now_ms) {
+            match self.is_legacy {
+                true => tombstones.record(slot_of(key), self.version),
+                false => tombstones.merge(slot_of(key), expired_version(entry.view().version())),
+            }
+            self.sink.record(Event::Expired, self.db, key);
+            return None;
+        }
+        tombstones.record(slot_of(key), self.version);
+        self.sink.record(event, self.db, key);
+        Some(entry)
+    }
+
+    /// Removes `key` if it has expired, and returns whether it had. O(1).
+    pub fn remove_expired(&mut self, key: &[u8]) -> bool {
+        let table = &self.database.table;
+        let entry = table.get(table.hash(key), key);
+        let is_expired = entry.is_some_and(|entry| entry.is_expired(self.now_ms));
+        if is_expired {
+            self.remove(key);
+        }
+        is_expired
+    }
+
+    /// Evicts `key` if it still has the `version` at which it was selected. Returns whether it was evicted. O(1).
+    pub fn evict(&mut self, key: &[u8], version: u64) -> bool {
+        let table = &self.database.table;
+        let entry = table.get(table.hash(key), key);
+        let is_same = entry.is_some_and(|entry| entry.version() == version);
+        is_same && self.remove_as(key, Event::Evicted).is_some()
+    }
+
+    /// Removes every key. O(1): the old table is freed elsewhere, once no checkpoint reads it.
+    pub fn clear(&mut self) {
+        self.database.clear(self.version);
+        self.sink.record_database_event(Event::Flushed, self.db);
+    }
+}
+
+impl<'g> EntryMut<'g> {
+    /// The value, if it is a `K`.
+    #[inline]
+    pub fn read<K: Structure>(&self) -> Option<&K> {
+        self.entry.view().read()
+    }
+
+    /// The structure, for changing: marks the key as changed by this mutation. `None`, and nothing is
+    /// marked, when it is of another type.
+    #[inline]
+    pub fn change<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+        self.read::<K>()?;
+        self.mark_written();
+        ValueMut::new(self)
+    }
+
+    /// Like [`EntryMut::change`], but records no event. For counters that are not part of the data.
+    pub fn change_statistics<K: Structure>(mut self) -> Option<ValueMut<'g, K>> {
+        self.read::<K>()?;
+        self.stamp();
+        ValueMut::new(self)
+    }
+
+    /// As [`EntryMut::change`], of a string.
+    #[inline]
+    pub fn change_string(mut self) -> Option<StringMut<'g>> {
+        self.entry.view().string()?;
+        self.mark_written();
+        Some(StringMut::new(self.entry, self.heap_bytes))
+    }
+
+    #[inline]
+    fn mark_written(&mut self) {
+        self.stamp();
+        let key = self.entry.view().key();
+        self.sink.record(Event::Written, self.db, key);
+    }
+
+    #[inline]
+    fn stamp(&mut self) {
+        if let Some(capture) = &mut self.capture {
+            capture.before_change(self.hash, self.entry.view());
+        }
+        self.dirty_keys
+            .record_change(self.hash, self.entry.view().version());
+        let accesses = &mut self.accesses;
+        let grown = accesses.stamp(&mut self.entry, self.version, self.now_ms);
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    }
+}
+
+impl<'g, K: Structure> ValueMut<'g, K> {
+    #[inline]
+    fn new(entry: EntryMut<'g>) -> Option<Self> {
+        let value = entry.entry.into_structure::<K>()?;
+        Some(ValueMut {
+            bytes_before: value.heap_bytes(),
+            was_volatile: value.has_volatile_fields(),
+            value,
+            heap_bytes: entry.heap_bytes,
+            volatile_hashes: entry.volatile_hashes,
+        })
+    }
+}
+
+impl<'g> StringMut<'g> {
+    #[inline]
+    fn new(entry: Slot<'g>, heap_bytes: &'g mut usize) -> Self {
+        StringMut {
+            bytes_before: entry.view().bytes(),
+            entry,
+            heap_bytes,
+        }
+    }
+
+    /// Replaces the string, keeping the expiry.
+    #[inline]
+    pub fn assign(&mut self, text: Text) {
+        let expires_at_ms = self.entry.view().expires_at_ms();
+        let value = Value::String(text);
+        self.entry.change(|entry| entry.set(value, expires_at_ms));
+    }
+
+    /// The bytes for changing in place. From then on the string keeps capacity to spare.
+    #[inline]
+    pub fn make_mut(&mut self) -> &mut Vec<u8> {
+        self.entry.text_mut().make_mut()
+    }
+}
+
+impl Drop for StringMut<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        let grown = growth(self.bytes_before, self.entry.view().bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+    }
+}
+
+impl<K: Kind> Deref for ValueMut<'_, K> {
+    type Target = K;
+
+    #[inline]
+    fn deref(&self) -> &K {
+        self.value
+    }
+}
+
+impl<K: Kind> DerefMut for ValueMut<'_, K> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut K {
+        self.value
+    }
+}
+
+impl<K: Kind> Drop for ValueMut<'_, K> {
+    #[inline]
+    fn drop(&mut self) {
+        let grown = growth(self.bytes_before, self.value.heap_bytes());
+        *self.heap_bytes = self.heap_bytes.wrapping_add_signed(grown);
+        match (self.was_volatile, self.value.has_volatile_fields()) {
+            (false, true) => *self.volatile_hashes += 1,
+            (true, false) => *self.volatile_hashes -= 1,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Custom values in RDB, encoded as Redis module values: a server without the module reports its name, and this
+//! one reads them back.
+//!
+//! After the module id, which spells `quorate-v`, come the type's name, version and content, each preceded by
+//! an opcode, and a final 0.
+
+use crate::data::value::Custom;
+
+use super::reader::{Reader, put_length, put_string};
+
+/// The RDB type of a module value.
+pub(super) const MODULE: u8 = 7;
+
+/// Characters of a module's name, 6 bits each.
+pub(super) const MODULE_CHARACTERS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The name `quorate-v`, and 1 for this layout in the last 10 bits.
+pub(super) const MODULE_ID: u64 = module_id(b"quorate-v") << 10 | 1;
+
+const NUMBER: u64 = 2;
+const STRING: u64 = 5;
+
+const fn module_id(name: &[u8; 9]) -> u64 {
+    let (mut id, mut at) = (0, 0);
+    while at < name.len() {
+        let mut index = 0;
+        while MODULE_CHARACTERS[index] != name[at] {
+            index += 1;
+        }
+        id = id << 6 | index as u64;
+        at += 1;
+    }
+    id
+}
+
+/// Appends a custom value, without the type byte.
+pub(super) fn write_custom(custom: &Custom, out: &mut Vec<u8>) {
+    put_length(MODULE_ID, out);
+    put_length(STRING, out);
+    put_string(custom.name().as_bytes(), out);
+    put_length(NUMBER, out);
+    put_length(u64::from(custom.version()), out);
+    put_length(STRING, out);
+    let mut content = Vec::new();
+    custom.write(&mut content);
+    put_string(&content, out);
+    put_length(0, out);
+}
+
+/// Reads name, version and content. `None` if the value is another module's or is malformed.
+fn parts(from: &mut Reader<'_>) -> Option<(Vec<u8>, u32, Vec<u8>)> {
+    let is_next = |from: &mut Reader<'_>, what| (from.count()? as u64 == what).then_some(());
+    is_next(from, MODULE_ID)?;
+    is_next(from, STRING)?;
+    let name = from.string()?;
+    is_next(from, NUMBER)?;
+    let version = u32::try_from(from.count()?).ok()?;
+    is_next(from, STRING)?;
+    let content = from.string()?;
+    is_next(from, 0)?;
+    Some((name, version, content))
+}
+
+/// Returns `None` if the value is malformed or its type is not registered in this process.
+pub(super) fn read_custom(from: &mut Reader<'_>) -> Option<Custom> {
+    let (name, version, content) = parts(from)?;
+    Custom::read(&name, version, &content).ok()
+}
+
+/// The reason why a payload's custom value cannot be loaded. `None` if it loads or is not a custom value.
+pub fn custom_load_error(content: &[u8]) -> Option<String> {
+    let (kind, rest) = content.split_first()?;
+    let (name, version, content) = parts(&mut Reader::new(rest, content.len()))?;
+    let read = Custom::read(&name, version, &content);
+    read.err().filter(|_| *kind == MODULE)
+}

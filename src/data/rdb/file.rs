@@ -1,0 +1,466 @@
+//! Reads an RDB file or a full-sync stream, key by key.
+//!
+//! | opcode | what follows |
+//! |---|---|
+//! | 241 | nothing: the next key is never evicted |
+//! | 242 | a hash template: its number and field names |
+//! | 243 | Redis: module metadata of the next key; Valkey: slots being migrated |
+//! | 244 | three numbers about a slot |
+//! | 245 | a library of functions |
+//! | 247 | a module's auxiliary data |
+//! | 248, 249 | how long the next key was idle, or how often it was used |
+//! | 250 | an auxiliary field: name and value |
+//! | 251 | size hints: the number of keys and of expiring keys |
+//! | 252, 253 | when the next key expires: in ms (8 bytes), in seconds (4) |
+//! | 254 | the database number of the following keys |
+//! | 255 | end of file; from version 5 on, a CRC-64 of the preceding bytes (0 for none) |
+//! | a value type | the key as a string, then its value (`types.rs`) |
+
+use std::collections::HashMap;
+use std::io::Read;
+
+use crate::base::limits::{BULK_BYTES_MAX, RDB_PART_BYTES};
+
+use super::custom::{MODULE_CHARACTERS, MODULE_ID};
+use super::packed::listpack;
+use super::reader::{Reader, put_length};
+use super::source::{CopyBuffer, RdbError, Source};
+use super::strings::Strings;
+use super::types::{self, Dialect, RdbType, ReadMode, Shape};
+use super::{REDIS_VERSION_MAX, VALKEY_VERSION_MAX, active_times};
+
+/// The RDB type of a plain hash.
+const HASH: u8 = 4;
+
+/// Memory limit for the field names of all hash templates, including overhead.
+const TEMPLATE_BYTES_MAX: usize = BULK_BYTES_MAX;
+
+/// A key with its value, or with one part of a large collection.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Entry<'f> {
+    pub db: u64,
+    pub key: &'f [u8],
+    /// Unix time in ms; 0: never.
+    pub expires_at_ms: u64,
+    /// A payload's content: for [`read_value`](super::read_value).
+    pub content: &'f [u8],
+    /// This entry adds elements to the previous entry's collection.
+    pub continues: bool,
+    /// Another part of the same collection follows.
+    pub has_more: bool,
+}
+
+/// A key or module data that cannot be loaded and was skipped.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct SkippedEntry<'f> {
+    pub db: u64,
+    pub key: &'f [u8],
+    /// Describes the skipped value, for messages.
+    pub description: &'f str,
+}
+
+/// One item of an RDB file.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Item<'f> {
+    Entry(Entry<'f>),
+    /// The code of a library of functions.
+    Library(&'f [u8]),
+    /// An auxiliary field: name and value.
+    Aux(&'f [u8], &'f [u8]),
+    Skipped(SkippedEntry<'f>),
+    End,
+}
+
+/// A collection that is being read in parts.
+struct OpenCollection {
+    kind: &'static RdbType,
+    /// Number of unread elements.
+    remaining: u64,
+    /// Length of the header that every part repeats before its elements.
+    header_len: usize,
+}
+
+/// Reads an RDB file in one pass. A collection is buffered in parts of about [`RDB_PART_BYTES`], unless a single string
+/// is larger.
+pub struct FileReader<R> {
+    source: Source<R>,
+    dialect: Dialect,
+    version: u16,
+    db: u64,
+    expires_at_ms: u64,
+    key: CopyBuffer,
+    value: CopyBuffer,
+    /// The name of the last auxiliary field.
+    name: Vec<u8>,
+    text: Vec<u8>,
+    skip_description: String,
+    open: Option<OpenCollection>,
+    /// The consumers' active times for the next stream.
+    active_times: Option<Vec<u8>>,
+    /// Names of fields, by the template's number.
+    templates: HashMap<u64, Vec<Vec<u8>>>,
+    template_bytes: usize,
+    is_done: bool,
+    has_checksum: bool,
+}
+
+impl<R: Read> FileReader<R> {
+    /// Reads the file header.
+    ///
+    /// # Errors
+    /// The input is not an RDB file, or its version is unsupported.
+    pub fn new(read: R) -> Result<Self, RdbError> {
+        let mut source = Source::new(read);
+        let magic: [u8; 9] = source.array()?;
+        let (digits, known) = match &magic {
+            [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], REDIS_VERSION_MAX),
+            [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (&digits[..], VALKEY_VERSION_MAX),
+            _ => return Err(RdbError::Corrupt(0, "not an RDB file".into())),
+        };
+        let number = std::str::from_utf8(digits).ok();
+        let Some(version) = number.and_then(|digits| digits.parse().ok()) else {
+            return Err(RdbError::Corrupt(0, "invalid RDB version".into()));
+        };
+        let Some(dialect) = Dialect::of(version) else {
+            let message =
+                format!("unsupported RDB version {version}; versions up to {known} are supported");
+            return Err(RdbError::Unsupported(source.position(), message));
+        };
+        Ok(FileReader {
+            source,
+            dialect,
+            version,
+            db: 0,
+            expires_at_ms: 0,
+            key: CopyBuffer::default(),
+            value: CopyBuffer::default(),
+            name: Vec::new(),
+            text: Vec::new(),
+            skip_description: String::new(),
+            open: None,
+            active_times: None,
+            templates: HashMap::new(),
+            template_bytes: 0,
+            is_done: false,
+            has_checksum: false,
+        })
+    }
+
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
+    /// The dialect of the file's type numbers.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    /// Whether the end was reached and the file had a checksum.
+    pub fn has_checksum(&self) -> bool {
+        self.has_checksum
+    }
+
+    /// How many bytes were read.
+    pub fn position(&self) -> u64 {
+        self.source.position()
+    }
+
+    /// Returns the input after the file: the buffered bytes and the underlying reader.
+    pub fn into_rest(self) -> (Vec<u8>, R) {
+        self.source.into_rest()
+    }
+
+    /// Reads the next item. Keeps returning [`Item::End`] after the end.
+    ///
+    /// # Errors
+    /// The input is corrupt, unsupported or unreadable. Reading cannot continue.
+    pub fn next_item(&mut self) -> Result<Item<'_>, RdbError> {
+        if self.is_done {
+            return Ok(Item::End);
+        }
+        if self.open.is_some() {
+            self.read_elements()?;
+            return Ok(self.entry(true));
+        }
+        loop {
+            let at = self.source.position();
+            match self.source.byte()? {
+                255 => {
+                    self.finish()?;
+                    return Ok(Item::End);
+                }
+                254 => self.db = self.number()?,
+                253 => {
+                    let seconds = u32::from_le_bytes(self.source.array()?);
+                    self.expires_at_ms = u64::from(seconds).max(1) * 1000;
+                }
+                252 => {
+                    let at_ms = i64::from_le_bytes(self.source.array()?);
+                    // A time at or before the epoch must still expire the key, but 0 means never.
+                    self.expires_at_ms = at_ms.max(1) as u64;
+                }
+                251 => self.skip(&[Shape::Length; 2])?,
+                250 => {
+                    self.name = self.string()?;
+                    self.text = self.string()?;
+                    if self.name != active_times::FIELD {
+                        return Ok(Item::Aux(&self.name, &self.text));
+                    }
+                    self.active_times = Some(std::mem::take(&mut self.text));
+                }
+                249 => self.skip(&[Shape::Bytes(1)])?,
+                248 => self.skip(&[Shape::Length])?,
+                247 => {
+                    let id = self.number()?;
+                    self.skip(&[Shape::Length, Shape::Length, Shape::Module])?;
+                    self.skip_description = format!("auxiliary data of module {}", module_name(id));
+                    return Ok(Item::Skipped(SkippedEntry {
+                        db: self.db,
+                        key: b"",
+                        description: &self.skip_description,
+                    }));
+                }
+                245 => {
+                    self.text = self.string()?;
+                    return Ok(Item::Library(&self.text));
+                }
+                244 => self.skip(&[Shape::Length; 3])?,
+                243 if self.dialect == Dialect::Redis => {
+                    self.skip(&[Shape::Repeated(&[Shape::Bytes(4), Shape::Module])])?;
+                }
+                243 => {
+                    let slots = Shape::Repeated(&[Shape::Length, Shape::Length]);
+                    self.skip(&[Shape::String, slots])?;
+                }
+                242 if self.dialect == Dialect::Redis => self.read_template()?,
+                241 if self.dialect == Dialect::Redis => {}
+                number => {
+                    let Some(kind) = types::find(number, self.dialect) else {
+                        let message = format!("unsupported value type {number}");
+                        return Err(RdbError::Unsupported(at, message));
+                    };
+                    return self.read_key(kind);
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self) -> Result<(), RdbError> {
+        self.is_done = true;
+        if self.version < 5 {
+            return Ok(());
+        }
+        let found = self.source.checksum();
+        let written = u64::from_le_bytes(self.source.array()?);
+        self.has_checksum = written != 0;
+        match written {
+            0 => Ok(()),
+            _ if written == found => Ok(()),
+            _ => Err(self.source.corrupt("RDB checksum mismatch")),
+        }
+    }
+
+    fn skip(&mut self, shapes: &[Shape]) -> Result<(), RdbError> {
+        self.source.shapes(shapes, &mut CopyBuffer::default())
+    }
+
+    fn number(&mut self) -> Result<u64, RdbError> {
+        self.source.length(&mut CopyBuffer::default())
+    }
+
+    /// Reads and decodes a string.
+    fn string(&mut self) -> Result<Vec<u8>, RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
+        self.source.string(&mut self.value)?;
+        let string = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
+        string.ok_or_else(|| self.source.corrupt("invalid string"))
+    }
+
+    fn read_template(&mut self) -> Result<(), RdbError> {
+        let number = self.number()?;
+        let mut fields = Vec::new();
+        for _ in 0..self.number()? {
+            let field = self.string()?;
+            self.template_bytes += field.len() + size_of::<Vec<u8>>();
+            if self.template_bytes > TEMPLATE_BYTES_MAX {
+                return Err(self.source.corrupt("hash templates are too large"));
+            }
+            fields.push(field);
+        }
+        self.templates.insert(number, fields);
+        Ok(())
+    }
+
+    fn read_key(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
+        let key = self.string()?;
+        self.key.reset(BULK_BYTES_MAX);
+        self.key.bytes = key;
+        let active_times = self.active_times.take();
+        match kind.read_mode {
+            ReadMode::Whole => {
+                self.value.reset(BULK_BYTES_MAX);
+                self.value.bytes.push(kind.number);
+                self.source.shapes(kind.shapes, &mut self.value)?;
+                if self.value.overflowed {
+                    self.skip_description = format!("{} of more than 512 MB", kind.name);
+                    return Ok(self.skipped());
+                }
+                // A tool that filters keys may have kept the field of another stream: then it is ignored.
+                let merge =
+                    |times: Vec<u8>| active_times::merge(&self.value.bytes, self.dialect, &times);
+                if let Some(merged) = active_times.and_then(merge) {
+                    self.value.bytes = merged;
+                }
+            }
+            ReadMode::Parts => {
+                self.value.reset(RDB_PART_BYTES + BULK_BYTES_MAX);
+                self.value.bytes.push(kind.number);
+                let (_, header_len) = kind.shapes.split_last().unwrap_or((&Shape::Length, &[]));
+                self.source.shapes(header_len, &mut self.value)?;
+                let header_len = self.value.bytes.len();
+                let remaining = self.number()?;
+                if remaining == 0 {
+                    self.skip_description = format!("{} without elements", kind.name);
+                    return Ok(self.skipped());
+                }
+                self.open = Some(OpenCollection {
+                    kind,
+                    remaining,
+                    header_len,
+                });
+                self.read_elements()?;
+            }
+            ReadMode::Templated => self.read_templated(kind)?,
+            ReadMode::Skip => {
+                let is_module = matches!(kind.shapes, [_, Shape::Module]);
+                if is_module {
+                    let id = self.number()?;
+                    if id == MODULE_ID {
+                        return self.read_custom(kind);
+                    }
+                    self.skip_description = format!("{} of {}", kind.name, module_name(id));
+                    self.skip(&kind.shapes[1..])?;
+                } else {
+                    self.skip_description = kind.name.to_string();
+                    self.skip(kind.shapes)?;
+                }
+                return Ok(self.skipped());
+            }
+        }
+        Ok(self.entry(false))
+    }
+
+    /// Reads a custom value whose module id was already consumed.
+    fn read_custom(&mut self, kind: &'static RdbType) -> Result<Item<'_>, RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
+        self.value.bytes.push(kind.number);
+        put_length(MODULE_ID, &mut self.value.bytes);
+        self.source.shapes(&kind.shapes[1..], &mut self.value)?;
+        if self.value.overflowed {
+            self.skip_description = "application's value of more than 512 MB".into();
+            return Ok(self.skipped());
+        }
+        Ok(self.entry(false))
+    }
+
+    /// Reads the next part of the open collection.
+    fn read_elements(&mut self) -> Result<(), RdbError> {
+        let Some(open) = &mut self.open else {
+            return Ok(());
+        };
+        let Some(Shape::Repeated(element)) = open.kind.shapes.last() else {
+            return Ok(());
+        };
+        self.value.bytes.truncate(open.header_len);
+        // Reserve a 64-bit count, which is filled in below.
+        self.value.bytes.push(0x81);
+        let count_at = self.value.bytes.len();
+        self.value.bytes.extend_from_slice(&[0; 8]);
+        let before = open.remaining;
+        while open.remaining > 0 && self.value.bytes.len() < RDB_PART_BYTES {
+            self.source.shapes(element, &mut self.value)?;
+            if self.value.overflowed {
+                return Err(self.source.corrupt("an element of more than 512 MB"));
+            }
+            open.remaining -= 1;
+        }
+        let count = (before - open.remaining).to_be_bytes();
+        self.value.bytes[count_at..count_at + 8].copy_from_slice(&count);
+        if open.remaining == 0 {
+            self.open = None;
+        }
+        Ok(())
+    }
+
+    /// Reads a templated hash and re-encodes it as a plain hash.
+    fn read_templated(&mut self, kind: &'static RdbType) -> Result<(), RdbError> {
+        self.value.reset(BULK_BYTES_MAX);
+        let mut values = Strings::default();
+        let number = if matches!(kind.shapes, [Shape::String]) {
+            self.source.string(&mut self.value)?;
+            let packed = Reader::new(&self.value.bytes, BULK_BYTES_MAX).string();
+            let unpacked = packed.and_then(|packed| listpack(&packed, &mut values));
+            let number = unpacked.and_then(|()| crate::net::resp::parse_int(values.iter().next()?));
+            number.ok_or_else(|| self.source.corrupt("invalid hash"))? as u64
+        } else {
+            let number = self.number()?;
+            values.push_number(number as i64);
+            let mut bytes = 0;
+            for _ in 0..self.templates.get(&number).map_or(0, Vec::len) {
+                let value = self.string()?;
+                bytes += value.len();
+                if bytes > BULK_BYTES_MAX {
+                    return Err(self.source.corrupt("a hash of more than 512 MB"));
+                }
+                values.push(&value);
+            }
+            number
+        };
+        let fields = self.templates.get(&number);
+        let Some(fields) = fields.filter(|fields| fields.len() + 1 == values.len()) else {
+            return Err(self.source.corrupt("a hash whose template is missing"));
+        };
+        self.value.reset(BULK_BYTES_MAX);
+        let content = &mut self.value.bytes;
+        content.push(HASH);
+        put_length(fields.len() as u64, content);
+        for (field, value) in fields.iter().zip(values.iter().skip(1)) {
+            for text in [field, value] {
+                put_length(text.len() as u64, content);
+                content.extend_from_slice(text);
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, continues: bool) -> Item<'_> {
+        let expires_at_ms = self.expires_at_ms;
+        if self.open.is_none() {
+            self.expires_at_ms = 0;
+        }
+        Item::Entry(Entry {
+            db: self.db,
+            key: &self.key.bytes,
+            expires_at_ms,
+            content: &self.value.bytes,
+            continues,
+            has_more: self.open.is_some(),
+        })
+    }
+
+    fn skipped(&mut self) -> Item<'_> {
+        self.expires_at_ms = 0;
+        Item::Skipped(SkippedEntry {
+            db: self.db,
+            key: &self.key.bytes,
+            description: &self.skip_description,
+        })
+    }
+}
+
+/// Decodes a module id: nine 6-bit characters, above ten version bits.
+fn module_name(id: u64) -> String {
+    let characters = (0..9).rev().map(|index| id >> (10 + 6 * index) & 63);
+    let name = characters.map(|character| MODULE_CHARACTERS[character as usize] as char);
+    name.collect()
+}

@@ -1,0 +1,130 @@
+//! Redis' RDB format, used by RDB files, `DUMP` and `FUNCTION DUMP` payloads, and a replica's full sync.
+//!
+//! A payload, which `RESTORE` takes, is a value's content with a footer:
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 1 | value type (`types.rs`) |
+//! | .. | content |
+//! | 2 | version of the format, little-endian |
+//! | 8 | CRC-64 of the preceding bytes, little-endian |
+//!
+//! A file (`file.rs`) has a magic and version, then keys with their values and metadata, then a CRC-64 of the preceding
+//! bytes. It is read from any [`std::io::Read`].
+//!
+//! The reader supports Redis up to 8.12 ([`REDIS_VERSION_MAX`]) and Valkey up to 9.2 ([`VALKEY_VERSION_MAX`]). From
+//! version 12 on, the two use the same numbers for different types. The output depends on the server that will load it
+//! (`receiver.rs`); `convert.rs` rewrites a file for another receiver.
+//!
+//! Invariants
+//! - Invalid input gives an error with its offset. Memory use is bounded by `INFLATION_MAX` times the input's length
+//!   plus [`crate::base::limits::BULK_BYTES_MAX`].
+//! - An unsupported value, such as a module's, is skipped and reported, never loaded in part. A custom value is written
+//!   as a module value (`custom.rs`).
+//!
+//! The decoded keys and values are used in `command/` and `tools/`.
+
+mod active_times;
+mod annotate;
+mod convert;
+mod custom;
+pub mod file;
+#[cfg(test)]
+mod file_tests;
+mod lzf;
+mod packed;
+mod reader;
+mod receiver;
+mod source;
+mod stream;
+mod strings;
+mod types;
+mod value;
+mod write;
+mod writer;
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
+pub use annotate::{AUX_VERSION, Annotator};
+pub use convert::Converter;
+pub use custom::custom_load_error;
+pub use file::{Entry, FileReader, Item, SkippedEntry};
+pub use reader::{Reader, put_length, put_string};
+pub use receiver::{Loss, Receiver};
+pub use source::RdbError;
+pub use types::Dialect;
+pub use value::{read_value, read_value_with_rules};
+pub use write::{RdbFormat, write_value};
+pub use writer::FileWriter;
+
+/// The newest supported versions: those of Redis 8.12 and Valkey 9.2.
+pub const REDIS_VERSION_MAX: u16 = 17;
+pub const VALKEY_VERSION_MAX: u16 = 81;
+
+/// The first Valkey-specific version.
+const VALKEY_VERSION_MIN: u16 = 80;
+
+/// The version written for plain values: that of Redis 5.
+pub const BASE_VERSION: u16 = 9;
+
+/// The version of functions: that of Redis 7.0.
+pub const FUNCTIONS_VERSION: u16 = 10;
+
+/// The version of a stream with its consumers' active times: that of Redis 7.2.
+const ACTIVE_TIME_VERSION: u16 = 11;
+
+/// The version of a hash with fields that expire: that of Redis 7.4.
+const EXPIRING_FIELDS_VERSION: u16 = 12;
+
+/// The version of a stream with idempotent producers: that of Redis 8.6.
+const IDEMPOTENT_VERSION: u16 = 13;
+
+/// The version of a stream with released entries: that of Redis 8.8.
+const FULL_STREAM_VERSION: u16 = 14;
+
+/// Limit on the ratio of decompressed bytes to input bytes.
+const INFLATION_MAX: usize = 16;
+
+const FOOTER_BYTES: usize = 10;
+
+const CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// Appends a payload's footer: version and checksum.
+pub fn seal(payload: &mut Vec<u8>, version: u16) {
+    payload.extend_from_slice(&version.to_le_bytes());
+    payload.extend_from_slice(&CHECKSUM.checksum(payload).to_le_bytes());
+}
+
+/// The lowest version that supports a payload's value type.
+pub fn version_of(payload: &[u8]) -> u16 {
+    match payload.first().copied() {
+        Some(write::COUNTED_STREAM) => FUNCTIONS_VERSION,
+        Some(write::EXACT_STREAM) => ACTIVE_TIME_VERSION,
+        Some(write::HASH_METADATA) => EXPIRING_FIELDS_VERSION,
+        Some(write::IDEMPOTENT_STREAM) => IDEMPOTENT_VERSION,
+        Some(write::FULL_STREAM) => FULL_STREAM_VERSION,
+        _ => BASE_VERSION,
+    }
+}
+
+/// The version of a payload whose content came out of a file.
+pub fn version_for(content: &[u8], dialect: Dialect) -> u16 {
+    // Above 21, Redis and Valkey use the same numbers for different types.
+    let is_dialect_specific = content.first().is_some_and(|kind| *kind > 21);
+    match dialect {
+        Dialect::Redis if is_dialect_specific => REDIS_VERSION_MAX,
+        Dialect::Valkey if is_dialect_specific => VALKEY_VERSION_MIN,
+        _ => BASE_VERSION,
+    }
+}
+
+/// Checks a payload's footer and returns its content and dialect. `None` if it is corrupt or its version is unknown.
+pub fn unseal(payload: &[u8]) -> Option<(&[u8], Dialect)> {
+    let (content, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER_BYTES)?)?;
+    let (version, checksum) = footer.split_first_chunk()?;
+    let dialect = Dialect::of(u16::from_le_bytes(*version))?;
+    let checked = &payload[..payload.len() - checksum.len()];
+    // As in Redis, 0 means that no checksum was computed.
+    let is_intact = checksum == [0; 8] || CHECKSUM.checksum(checked).to_le_bytes() == checksum;
+    is_intact.then_some((content, dialect))
+}

@@ -1,0 +1,229 @@
+//! Redis' compact encodings of small collections. Elements are strings or integers; all are decoded to strings.
+//!
+//! | form | head | element | end |
+//! |---|---|---|---|
+//! | listpack | bytes u32, elements u16 | kind and length, content, length of both in 7-bit groups | 255 |
+//! | ziplist | bytes u32, offset of the last element u32, elements u16 | length of the one before: u8, or 254 and u32; kind and length, content | 255 |
+//! | intset | bytes of a number u32, count u32 | the number | |
+//! | zipmap | a byte | length: u8, or 254 and u32; for values, padding length: u8; content, padding | 255 |
+//!
+//! All numbers are little-endian, except string lengths in a ziplist.
+
+use crate::net::resp::parse_int;
+
+use super::reader::{Reader, signed};
+use super::strings::Strings;
+
+const END: u8 = 255;
+
+/// An element's header: the byte length of a string or integer that follows, or an immediate integer.
+enum Element {
+    Text(usize),
+    Number(usize),
+    Immediate(i64),
+}
+
+impl Element {
+    fn read(self, reader: &mut Reader<'_>, out: &mut Strings) -> Option<()> {
+        match self {
+            Element::Text(count) => out.push(reader.bytes(count)?),
+            Element::Number(count) => out.push_number(signed(reader.bytes(count)?)),
+            Element::Immediate(number) => out.push_number(number),
+        }
+        Some(())
+    }
+}
+
+/// Appends the elements of a listpack.
+pub fn listpack(bytes: &[u8], out: &mut Strings) -> Option<()> {
+    let mut reader = Reader::new(bytes, 0);
+    reader.array::<6>()?;
+    loop {
+        let first = reader.byte()?;
+        let low = usize::from(first);
+        let (head, element) = match first {
+            END => break,
+            0..0x80 => (1, Element::Immediate(i64::from(first))),
+            0x80..0xC0 => (1, Element::Text(low & 0x3F)),
+            0xC0..0xE0 => {
+                let number = i64::from(first & 0x1F) << 8 | i64::from(reader.byte()?);
+                // Sign-extends 13 bits.
+                (2, Element::Immediate(number << 51 >> 51))
+            }
+            0xE0..0xF0 => {
+                let more = usize::from(reader.byte()?);
+                (2, Element::Text((low & 0x0F) << 8 | more))
+            }
+            0xF0 => {
+                let count = u32::from_le_bytes(reader.array()?);
+                (5, Element::Text(count as usize))
+            }
+            0xF1..=0xF3 => (1, Element::Number(low - 0xEF)),
+            0xF4 => (1, Element::Number(8)),
+            _ => return None,
+        };
+        let length = head
+            + match element {
+                Element::Text(count) | Element::Number(count) => count,
+                Element::Immediate(_) => 0,
+            };
+        element.read(&mut reader, out)?;
+        reader.bytes(length_bytes(length))?;
+    }
+    reader.is_empty().then_some(())
+}
+
+/// A listpack that is being written.
+pub struct Listpack {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+/// Bytes before a listpack's first element.
+const LISTPACK_HEAD: usize = 6;
+
+impl Listpack {
+    pub fn new() -> Listpack {
+        Listpack {
+            bytes: vec![0; LISTPACK_HEAD],
+            count: 0,
+        }
+    }
+
+    pub fn push(&mut self, text: &[u8]) {
+        if let Some(number) = parse_int(text) {
+            return self.push_number(number);
+        }
+        let start = self.bytes.len();
+        match text.len() {
+            length @ 0..0x40 => self.bytes.push(0x80 | length as u8),
+            length @ 0x40..0x1000 => {
+                let head = 0xE000 | length as u16;
+                self.bytes.extend_from_slice(&head.to_be_bytes());
+            }
+            length => {
+                self.bytes.push(0xF0);
+                self.bytes.extend_from_slice(&(length as u32).to_le_bytes());
+            }
+        }
+        self.bytes.extend_from_slice(text);
+        self.end_element(start);
+    }
+
+    pub fn push_number(&mut self, number: i64) {
+        let start = self.bytes.len();
+        let bytes = number.to_le_bytes();
+        let mut put = |kind: u8, count: usize| {
+            self.bytes.push(kind);
+            self.bytes.extend_from_slice(&bytes[..count]);
+        };
+        match number {
+            0..0x80 => self.bytes.push(number as u8),
+            -0x1000..0x1000 => {
+                let head = 0xC000 | (number as u16 & 0x1FFF);
+                self.bytes.extend_from_slice(&head.to_be_bytes());
+            }
+            -0x8000..0x8000 => put(0xF1, 2),
+            -0x80_0000..0x80_0000 => put(0xF2, 3),
+            -0x8000_0000..0x8000_0000 => put(0xF3, 4),
+            _ => put(0xF4, 8),
+        }
+        self.end_element(start);
+    }
+
+    /// Appends the element's length for backward traversal: 7 bits a byte, most significant first, with the top bit set
+    /// in all bytes but the first.
+    fn end_element(&mut self, start: usize) {
+        let length = self.bytes.len() - start;
+        let groups = length_bytes(length);
+        for group in (0..groups).rev() {
+            let bits = (length >> (7 * group)) as u8 & 0x7F;
+            let is_first = group + 1 == groups;
+            self.bytes.push(if is_first { bits } else { bits | 0x80 });
+        }
+        self.count += 1;
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        self.bytes.push(END);
+        let length = self.bytes.len() as u32;
+        self.bytes[..4].copy_from_slice(&length.to_le_bytes());
+        // `u16::MAX` means that the count is unknown.
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        self.bytes[4..LISTPACK_HEAD].copy_from_slice(&count.to_le_bytes());
+        self.bytes
+    }
+}
+
+/// The size of the trailing length field for an element of `length` bytes.
+fn length_bytes(length: usize) -> usize {
+    match length {
+        0..=127 => 1,
+        128..16_383 => 2,
+        16_383..2_097_151 => 3,
+        2_097_151..268_435_455 => 4,
+        _ => 5,
+    }
+}
+
+/// Appends the elements of a ziplist.
+pub fn ziplist(bytes: &[u8], out: &mut Strings) -> Option<()> {
+    let mut reader = Reader::new(bytes, 0);
+    reader.array::<10>()?;
+    loop {
+        match reader.byte()? {
+            END => break,
+            254 => drop(reader.array::<4>()?),
+            _ => {}
+        }
+        let first = reader.byte()?;
+        let low = usize::from(first & 0x3F);
+        let element = match first {
+            0..0x40 => Element::Text(low),
+            0x40..0x80 => Element::Text(low << 8 | usize::from(reader.byte()?)),
+            0x80 => Element::Text(u32::from_be_bytes(reader.array()?) as usize),
+            0xC0 => Element::Number(2),
+            0xD0 => Element::Number(4),
+            0xE0 => Element::Number(8),
+            0xF0 => Element::Number(3),
+            0xFE => Element::Number(1),
+            0xF1..=0xFD => Element::Immediate(i64::from(first & 0x0F) - 1),
+            _ => return None,
+        };
+        element.read(&mut reader, out)?;
+    }
+    reader.is_empty().then_some(())
+}
+
+/// Appends the fields and values of a zipmap, which Redis wrote until 2.4.
+pub fn zipmap(bytes: &[u8], out: &mut Strings) -> Option<()> {
+    let mut reader = Reader::new(bytes, 0);
+    reader.byte()?;
+    let mut is_value = false;
+    loop {
+        let length = match reader.byte()? {
+            END => break,
+            254 => u32::from_le_bytes(reader.array()?) as usize,
+            length => usize::from(length),
+        };
+        let spare = if is_value { reader.byte()? } else { 0 };
+        out.push(reader.bytes(length)?);
+        reader.bytes(usize::from(spare))?;
+        is_value = !is_value;
+    }
+    (reader.is_empty() && !is_value).then_some(())
+}
+
+/// Appends the numbers of an intset.
+pub fn intset(bytes: &[u8], out: &mut Strings) -> Option<()> {
+    let mut reader = Reader::new(bytes, 0);
+    let width = u32::from_le_bytes(reader.array()?) as usize;
+    let count = u32::from_le_bytes(reader.array()?) as usize;
+    if !matches!(width, 2 | 4 | 8) {
+        return None;
+    }
+    let numbers = reader.bytes(count.checked_mul(width)?)?;
+    let numbers = numbers.chunks_exact(width).map(signed);
+    numbers.for_each(|number| out.push_number(number));
+    reader.is_empty().then_some(())
+}

@@ -1,0 +1,286 @@
+//! The server that is to load an RDB file or payload: which value types it reads, and what it cannot hold.
+//!
+//! | receiver | RDB version | adds |
+//! |---|---|---|
+//! | Redis 5 and 6 | 9 | |
+//! | Redis 7.0 | 10 | functions; stream counters |
+//! | Redis 7.2, Valkey 7.2 and 8 | 11 | the active time of consumers |
+//! | Redis 7.4 to 8.4 | 12 | field expiry, as type 24 |
+//! | Redis 8.6 | 13 | idempotent producers |
+//! | Redis 8.8 | 14 | released stream entries |
+//! | Valkey 9 | 80 | over version 11: field expiry, as type 22 |
+
+use crate::data::value::{Group, Stream, StreamId, StreamRules, ValueRef};
+
+use super::custom::MODULE;
+use super::write::{
+    COUNTED_STREAM, EXACT_STREAM, FULL_STREAM, HASH_METADATA, IDEMPOTENT_STREAM, STREAM,
+    VALKEY_EXPIRING_HASH,
+};
+use super::{
+    ACTIVE_TIME_VERSION, BASE_VERSION, Dialect, EXPIRING_FIELDS_VERSION, FULL_STREAM_VERSION,
+    FUNCTIONS_VERSION, IDEMPOTENT_VERSION, REDIS_VERSION_MAX, VALKEY_VERSION_MAX,
+    VALKEY_VERSION_MIN,
+};
+
+/// The server that will load the output. Each value gets the oldest type that preserves all the state that this server
+/// supports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receiver {
+    /// Any server that knows the types that the data needs: nothing is left out.
+    Lossless,
+    /// A Redis that reads up to this RDB version.
+    Redis(u16),
+    /// A Valkey that reads up to this RDB version.
+    Valkey(u16),
+    /// A replica that announces no version: Redis 7.0 or later. Field expiry is still sent, because 7.4 supports it; an
+    /// older replica then rejects the snapshot.
+    UnknownRedis,
+}
+
+/// State that a receiver cannot hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    CustomType,
+    Functions,
+    FieldExpiry,
+    StreamCounters,
+    ActiveTime,
+    Idempotency,
+    ReleasedEntries,
+}
+
+impl Loss {
+    /// What is lost, and which server could hold it.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Loss::CustomType => "value of an application's custom type (needs quorate)",
+            Loss::Functions => "function library (needs Redis 7.0)",
+            Loss::FieldExpiry => "expiry of hash fields (needs Redis 7.4 or Valkey 9)",
+            Loss::StreamCounters => {
+                "entries-added, max-deleted-entry-id or entries-read of a stream (needs Redis 7.0)"
+            }
+            Loss::ActiveTime => "active time of stream consumers (needs Redis 7.2)",
+            Loss::Idempotency => "idempotent producers of a stream (needs Redis 8.6)",
+            Loss::ReleasedEntries => "released state of pending stream entries (needs Redis 8.8)",
+        }
+    }
+}
+
+/// Stream state beyond type 15, with the first type that holds it, in ascending order.
+const STREAM_STATE: [(Loss, u8); 4] = [
+    (Loss::StreamCounters, COUNTED_STREAM),
+    (Loss::ActiveTime, EXACT_STREAM),
+    (Loss::Idempotency, IDEMPOTENT_STREAM),
+    (Loss::ReleasedEntries, FULL_STREAM),
+];
+
+/// Whether a stream's `state` differs from the default that a loader derives from an older type. O(consumers).
+fn has_state(stream: &Stream, state: Loss) -> bool {
+    let any_group = |test: &dyn Fn(&Group) -> bool| stream.groups().any(|(_, group)| test(group));
+    match state {
+        Loss::StreamCounters => {
+            let derived = |group: &Group| stream.added_up_to(group.last_id, StreamRules::V2);
+            stream.entries_added() != stream.len() as u64
+                || stream.max_deleted_id() != StreamId::MIN
+                || any_group(&|group| group.entries_read != derived(group))
+        }
+        Loss::ActiveTime => any_group(&|group| {
+            let mut consumers = group.consumers();
+            consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms))
+        }),
+        Loss::Idempotency => stream.idempotency().is_some(),
+        Loss::ReleasedEntries => any_group(&|group| group.released().next().is_some()),
+        Loss::CustomType | Loss::Functions | Loss::FieldExpiry => false,
+    }
+}
+
+/// `X`, `X.Y` or `X.Y.Z` as major and minor version. A missing minor version is 0.
+fn release(text: &str) -> Option<(u32, u32)> {
+    let numbers: Option<Vec<u32>> = text.split('.').map(|part| part.parse().ok()).collect();
+    match numbers?[..] {
+        [major] => Some((major, 0)),
+        [major, minor] | [major, minor, _] => Some((major, minor)),
+        _ => None,
+    }
+}
+
+impl Receiver {
+    /// Redis 7.2, the last release that Redis and Valkey share.
+    pub const REDIS_7_2: Receiver = Receiver::Redis(ACTIVE_TIME_VERSION);
+
+    /// Redis 8.0.
+    pub const REDIS_8: Receiver = Receiver::Redis(EXPIRING_FIELDS_VERSION);
+
+    /// `redis-X[.Y]` or `valkey-X[.Y]`, or `redis` or `valkey` for the newest. `None`: no such server, or one before
+    /// Redis 5.
+    pub fn from_name(name: &str) -> Option<Receiver> {
+        let (product, release) = match name.split_once('-') {
+            Some((product, text)) => (product, release(text)?),
+            None => (name, (u32::MAX, 0)),
+        };
+        match product.to_ascii_lowercase().as_str() {
+            "redis" => Receiver::redis(release),
+            "valkey" => Receiver::valkey(release),
+            _ => None,
+        }
+    }
+
+    /// The Valkey that announces this with `REPLCONF version`.
+    pub fn announced(version: &[u8]) -> Option<Receiver> {
+        Receiver::valkey(release(std::str::from_utf8(version).ok()?)?)
+    }
+
+    fn redis(release: (u32, u32)) -> Option<Receiver> {
+        let versions = [
+            ((8, 12), REDIS_VERSION_MAX),
+            ((8, 8), FULL_STREAM_VERSION),
+            ((8, 6), IDEMPOTENT_VERSION),
+            ((7, 4), EXPIRING_FIELDS_VERSION),
+            ((7, 2), ACTIVE_TIME_VERSION),
+            ((7, 0), FUNCTIONS_VERSION),
+            ((5, 0), BASE_VERSION),
+        ];
+        let found = versions.iter().find(|(since, _)| release >= *since);
+        found.map(|(_, version)| Receiver::Redis(*version))
+    }
+
+    fn valkey(release: (u32, u32)) -> Option<Receiver> {
+        let versions = [
+            ((9, 2), VALKEY_VERSION_MAX),
+            ((9, 0), VALKEY_VERSION_MIN),
+            ((7, 0), ACTIVE_TIME_VERSION),
+        ];
+        let found = versions.iter().find(|(since, _)| release >= *since);
+        found.map(|(_, version)| Receiver::Valkey(*version))
+    }
+
+    /// The newest Redis RDB version whose types the receiver all supports.
+    fn redis_version(self) -> u16 {
+        match self {
+            Receiver::Lossless => REDIS_VERSION_MAX,
+            Receiver::Redis(version) => version,
+            Receiver::Valkey(_) => ACTIVE_TIME_VERSION,
+            Receiver::UnknownRedis => FUNCTIONS_VERSION,
+        }
+    }
+
+    /// The magic and version that a file begins with. `None`: the receiver is not known, so the file gets the lowest
+    /// version. Redis checks the header and each type separately.
+    pub(super) fn header(self) -> Option<String> {
+        match self {
+            Receiver::Lossless | Receiver::UnknownRedis => None,
+            Receiver::Valkey(VALKEY_VERSION_MIN..) => {
+                Some(format!("VALKEY{VALKEY_VERSION_MIN:03}"))
+            }
+            _ => Some(format!(
+                "REDIS{:04}",
+                self.redis_version().min(FULL_STREAM_VERSION)
+            )),
+        }
+    }
+
+    /// Whether the receiver loads every file that Redis or Valkey writes with this version.
+    pub fn reads_version(self, version: u16) -> bool {
+        version <= self.redis_version()
+            || matches!(self, Receiver::Valkey(newest) if (VALKEY_VERSION_MIN..=newest).contains(&version))
+    }
+
+    /// Whether the receiver loads a value of this type.
+    pub fn reads_type(self, number: u8, dialect: Dialect) -> bool {
+        let since = match (number, dialect) {
+            _ if self == Receiver::Lossless => return true,
+            (MODULE, _) => return false,
+            (..=STREAM, _) => BASE_VERSION,
+            (..=COUNTED_STREAM, _) => FUNCTIONS_VERSION,
+            (..=EXACT_STREAM, _) => ACTIVE_TIME_VERSION,
+            (VALKEY_EXPIRING_HASH, Dialect::Valkey) | (HASH_METADATA, Dialect::Redis) => {
+                return self.expiring_hash_type() == Some(number);
+            }
+            (IDEMPOTENT_STREAM, Dialect::Redis) => IDEMPOTENT_VERSION,
+            (FULL_STREAM, Dialect::Redis) => FULL_STREAM_VERSION,
+            _ => return false,
+        };
+        since <= self.redis_version()
+    }
+
+    pub fn supports_functions(self) -> bool {
+        self.redis_version() >= FUNCTIONS_VERSION
+    }
+
+    pub fn supports_field_expiry(self) -> bool {
+        self.expiring_hash_type().is_some()
+    }
+
+    /// The type of a hash with expiring fields, if the receiver has one.
+    pub(super) fn expiring_hash_type(self) -> Option<u8> {
+        match self {
+            Receiver::Valkey(VALKEY_VERSION_MIN..) => Some(VALKEY_EXPIRING_HASH),
+            Receiver::UnknownRedis => Some(HASH_METADATA),
+            _ => (self.redis_version() >= EXPIRING_FIELDS_VERSION).then_some(HASH_METADATA),
+        }
+    }
+
+    /// The oldest type that preserves all the stream's state that the receiver supports.
+    pub(super) fn stream_type(self, stream: &Stream) -> u8 {
+        let mut newest_first = STREAM_STATE.into_iter().rev();
+        let needed = newest_first.find(|(state, number)| {
+            self.reads_type(*number, Dialect::Redis) && has_state(stream, *state)
+        });
+        needed.map_or(STREAM, |(_, number)| number)
+    }
+
+    /// Reports the state of a value that the receiver would lose. Returns false if it cannot load the value at all.
+    #[inline]
+    pub fn check(self, value: ValueRef<'_>, on_loss: &mut dyn FnMut(Loss)) -> bool {
+        match value {
+            ValueRef::Custom(_) if self != Receiver::Lossless => {
+                on_loss(Loss::CustomType);
+                return false;
+            }
+            ValueRef::Hash(hash)
+                if !self.supports_field_expiry() && hash.next_expiry_ms().is_some() =>
+            {
+                on_loss(Loss::FieldExpiry);
+            }
+            ValueRef::Stream(stream) => {
+                for (state, number) in STREAM_STATE {
+                    if !self.reads_type(number, Dialect::Redis) && has_state(stream, state) {
+                        on_loss(state);
+                    }
+                }
+            }
+            _ => {}
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_map_to_rdb_versions() {
+        for (name, header) in [
+            ("redis-5", "REDIS0009"),
+            ("redis-6.2", "REDIS0009"),
+            ("redis-7", "REDIS0010"),
+            ("redis-7.2.11", "REDIS0011"),
+            ("redis-7.4", "REDIS0012"),
+            ("redis-8", "REDIS0012"),
+            ("redis-8.6", "REDIS0013"),
+            ("redis-8.10", "REDIS0014"),
+            ("redis", "REDIS0014"),
+            ("valkey-8.1", "REDIS0011"),
+            ("valkey-9", "VALKEY080"),
+            ("valkey", "VALKEY080"),
+        ] {
+            let found = Receiver::from_name(name).and_then(Receiver::header);
+            assert_eq!(found.as_deref(), Some(header), "{name}");
+        }
+        for name in ["", "redis-4", "redis-", "redis-x", "valkey-6", "other-7"] {
+            assert_eq!(Receiver::from_name(name), None, "{name}");
+        }
+    }
+}

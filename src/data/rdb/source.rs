@@ -1,0 +1,293 @@
+//! Buffered, single-pass RDB input from a file or a socket.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use crc::{Digest, Table};
+
+use crate::base::limits::RDB_PART_BYTES;
+
+use super::CHECKSUM;
+use super::types::Shape;
+
+const BUFFER_BYTES: usize = 256 * 1024;
+
+/// Special string encodings: 0 to 2 are integers of 1, 2 and 4 bytes; 3 is LZF.
+const INTEGER_KINDS: u8 = 3;
+const COMPRESSED: u8 = 3;
+
+/// An error in reading RDB input.
+#[derive(Debug)]
+pub enum RdbError {
+    /// The underlying reader failed.
+    Io(io::Error),
+    /// The input is malformed or truncated at this byte offset.
+    Corrupt(u64, String),
+    /// The type or version at this byte offset is unknown to this build.
+    Unsupported(u64, String),
+}
+
+impl fmt::Display for RdbError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RdbError::Io(error) => write!(f, "cannot be read: {error}"),
+            RdbError::Corrupt(at, message) => write!(f, "corrupt at byte {at}: {message}"),
+            RdbError::Unsupported(at, message) => write!(f, "at byte {at}: {message}"),
+        }
+    }
+}
+
+impl std::error::Error for RdbError {}
+
+/// A size-limited buffer for copied input. On overflow, it discards its content and all further bytes.
+#[derive(Default)]
+pub(super) struct CopyBuffer {
+    pub bytes: Vec<u8>,
+    pub limit: usize,
+    pub overflowed: bool,
+}
+
+impl CopyBuffer {
+    /// Clears the buffer and sets its limit in bytes.
+    pub fn reset(&mut self, limit: usize) {
+        self.bytes.clear();
+        // Release the capacity that a large value left.
+        self.bytes.shrink_to(RDB_PART_BYTES * 2);
+        self.limit = limit;
+        self.overflowed = false;
+    }
+
+    #[inline]
+    fn put(&mut self, bytes: &[u8]) {
+        if self.bytes.len() + bytes.len() <= self.limit {
+            self.bytes.extend_from_slice(bytes);
+        } else {
+            self.overflowed = true;
+            self.bytes = Vec::new();
+            self.limit = 0;
+        }
+    }
+}
+
+/// A buffered reader that tracks its offset and checksum.
+pub(super) struct Source<R> {
+    read: R,
+    buffer: Box<[u8]>,
+    start: usize,
+    end: usize,
+    /// The input offset of the buffer's first byte.
+    buffer_offset: u64,
+    digest: Option<Digest<'static, u64, Table<16>>>,
+    /// The buffer is checksummed up to this index.
+    digested: usize,
+}
+
+impl<R: Read> Source<R> {
+    pub fn new(read: R) -> Self {
+        static SUM: crc::Crc<u64, Table<16>> = CHECKSUM;
+        Source {
+            read,
+            buffer: vec![0; BUFFER_BYTES].into(),
+            start: 0,
+            end: 0,
+            buffer_offset: 0,
+            digest: Some(SUM.digest()),
+            digested: 0,
+        }
+    }
+
+    /// The number of bytes consumed.
+    pub fn position(&self) -> u64 {
+        self.buffer_offset + self.start as u64
+    }
+
+    /// The checksum of all consumed bytes. Later calls return 0.
+    pub fn checksum(&mut self) -> u64 {
+        self.digest_consumed();
+        self.digest.take().map_or(0, |digest| digest.finalize())
+    }
+
+    /// Returns the unconsumed buffered bytes and the underlying reader.
+    pub fn into_rest(self) -> (Vec<u8>, R) {
+        (self.buffer[self.start..self.end].to_vec(), self.read)
+    }
+
+    fn digest_consumed(&mut self) {
+        if let Some(digest) = &mut self.digest {
+            digest.update(&self.buffer[self.digested..self.start]);
+        }
+        self.digested = self.start;
+    }
+
+    /// Refills the buffer. Returns false at end of input.
+    #[cold]
+    fn fill(&mut self) -> Result<bool, RdbError> {
+        self.digest_consumed();
+        self.buffer_offset += self.start as u64;
+        self.buffer.copy_within(self.start..self.end, 0);
+        self.end -= self.start;
+        (self.start, self.digested) = (0, 0);
+        loop {
+            match self.read.read(&mut self.buffer[self.end..]) {
+                Ok(0) => return Ok(false),
+                Ok(count) => {
+                    self.end += count;
+                    return Ok(true);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(RdbError::Io(error)),
+            }
+        }
+    }
+
+    pub fn corrupt(&self, message: impl Into<String>) -> RdbError {
+        RdbError::Corrupt(self.position(), message.into())
+    }
+
+    fn unexpected_eof(&self) -> RdbError {
+        RdbError::Corrupt(
+            self.buffer_offset + self.end as u64,
+            "unexpected end of file".into(),
+        )
+    }
+
+    #[inline]
+    pub fn byte(&mut self) -> Result<u8, RdbError> {
+        if self.start == self.end && !self.fill()? {
+            return Err(self.unexpected_eof());
+        }
+        self.start += 1;
+        Ok(self.buffer[self.start - 1])
+    }
+
+    #[inline]
+    pub fn array<const COUNT: usize>(&mut self) -> Result<[u8; COUNT], RdbError> {
+        while self.end - self.start < COUNT {
+            if !self.fill()? {
+                return Err(self.unexpected_eof());
+            }
+        }
+        let mut array = [0; COUNT];
+        array.copy_from_slice(&self.buffer[self.start..self.start + COUNT]);
+        self.start += COUNT;
+        Ok(array)
+    }
+
+    /// Copies `count` bytes.
+    pub fn copy(&mut self, mut count: u64, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        while count > 0 {
+            if self.start == self.end && !self.fill()? {
+                return Err(self.unexpected_eof());
+            }
+            let part = count.min((self.end - self.start) as u64) as usize;
+            out.put(&self.buffer[self.start..self.start + part]);
+            self.start += part;
+            count -= part as u64;
+        }
+        Ok(())
+    }
+
+    /// Copies a length and returns it. The inner `Err` holds a special string encoding found in its place.
+    #[inline]
+    fn length_or_kind(&mut self, out: &mut CopyBuffer) -> Result<Result<u64, u8>, RdbError> {
+        let first = self.byte()?;
+        out.put(&[first]);
+        let low = first & 0x3F;
+        Ok(Ok(match (first >> 6, low) {
+            (0, _) => u64::from(low),
+            (1, _) => {
+                let second = self.byte()?;
+                out.put(&[second]);
+                u64::from(low) << 8 | u64::from(second)
+            }
+            (2, 0) => {
+                let bytes = self.array()?;
+                out.put(&bytes);
+                u64::from(u32::from_be_bytes(bytes))
+            }
+            (2, 1) => {
+                let bytes = self.array()?;
+                out.put(&bytes);
+                u64::from_be_bytes(bytes)
+            }
+            (3, kind) => return Ok(Err(kind)),
+            _ => return Err(self.corrupt("invalid length encoding")),
+        }))
+    }
+
+    /// Copies a number.
+    pub fn length(&mut self, out: &mut CopyBuffer) -> Result<u64, RdbError> {
+        let length = self.length_or_kind(out)?;
+        length.map_err(|_| self.corrupt("expected a number, found a string"))
+    }
+
+    /// Copies a string without decoding it.
+    #[inline]
+    pub fn string(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        match self.length_or_kind(out)? {
+            Ok(count) => self.copy(count, out),
+            Err(kind) if kind < INTEGER_KINDS => self.copy(1 << kind, out),
+            Err(COMPRESSED) => {
+                let count = self.length(out)?;
+                self.length(out)?;
+                self.copy(count, out)
+            }
+            Err(_) => Err(self.corrupt("invalid string encoding")),
+        }
+    }
+
+    /// Copies data with this layout, in time bounded by the input's length.
+    pub fn shapes(&mut self, shapes: &[Shape], out: &mut CopyBuffer) -> Result<(), RdbError> {
+        for shape in shapes {
+            match shape {
+                Shape::Length => drop(self.length(out)?),
+                Shape::String => self.string(out)?,
+                Shape::Bytes(count) => self.copy(*count as u64, out)?,
+                Shape::OldScore => {
+                    let count = self.byte()?;
+                    out.put(&[count]);
+                    if count < 253 {
+                        self.copy(u64::from(count), out)?;
+                    }
+                }
+                Shape::Repeated(shapes) => {
+                    for _ in 0..self.length(out)? {
+                        self.shapes(shapes, out)?;
+                    }
+                }
+                Shape::Module => self.module(out)?,
+                Shape::Array => self.elements(out)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn module(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        loop {
+            match self.length(out)? {
+                0 => return Ok(()),
+                1 | 2 => drop(self.length(out)?),
+                3 => self.copy(4, out)?,
+                4 => self.copy(8, out)?,
+                5 => self.string(out)?,
+                _ => return Err(self.corrupt("invalid module value opcode")),
+            }
+        }
+    }
+
+    fn elements(&mut self, out: &mut CopyBuffer) -> Result<(), RdbError> {
+        let count = self.length(out)?;
+        if self.length(out)? == 1 {
+            self.length(out)?;
+        }
+        for _ in 0..count {
+            self.length(out)?;
+            match self.length(out)? {
+                0 | 3 => self.string(out)?,
+                1 | 2 => self.copy(8, out)?,
+                _ => return Err(self.corrupt("invalid array element encoding")),
+            }
+        }
+        Ok(())
+    }
+}

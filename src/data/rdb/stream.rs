@@ -1,0 +1,272 @@
+//! Decodes streams. Entries are stored in listpacks, each headed by the field names that most of its entries share.
+//!
+//! | elements | of |
+//! |---|---|
+//! | entry count, deleted count, field count, shared fields, 0 | the listpack |
+//! | flags (1 deleted, 2 uses the shared fields), ms and seq as deltas from the listpack's id | each entry |
+//! | values; or count of fields, each with its value | |
+//! | count of this entry's elements | |
+
+use crate::base::limits::{STREAM_IDMP_DURATION_S_MAX, STREAM_IDMP_MESSAGES_MAX};
+use crate::data::value::{
+    EncodingLimits, Group, Idempotency, IdempotencyWindow, Kind, Stream, StreamId, StreamRules,
+    Value,
+};
+use crate::net::resp::parse_int;
+
+use super::packed::listpack;
+use super::reader::Reader;
+use super::strings::Strings;
+
+const DELETED: i64 = 1;
+const SAME_FIELDS: i64 = 2;
+
+/// The generations of Redis' stream format. 7.0 added entry counters, 7.2 consumers' active times, 8.6 idempotent
+/// producers, and 8.8 released pending entries.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layout {
+    Entries,
+    Counts,
+    Activity,
+    Idempotent,
+    Released,
+}
+
+/// The consumer that gets released entries under [`StreamRules::V1`], where every pending entry has one.
+const RELEASED: &[u8] = b"released";
+
+/// Reads a stream. All readers in this file return `None` for malformed input.
+pub fn stream(
+    reader: &mut Reader<'_>,
+    layout: Layout,
+    limits: &EncodingLimits,
+    rules: StreamRules,
+) -> Option<Value> {
+    let (mut stream, bytes_max) = (Stream::new(limits), reader.budget());
+    for _ in 0..reader.count()? {
+        let first = id(reader.string()?.try_into().ok()?);
+        let mut elements = Strings::default();
+        listpack(&reader.string()?, &mut elements)?;
+        entries(first, &mut elements.iter(), &mut stream, limits, bytes_max)?;
+    }
+    let len = reader.count()?;
+    let last_id = read_id(reader)?;
+    let (mut max_deleted_id, mut added) = (StreamId::MIN, len as u64);
+    if layout >= Layout::Counts {
+        // Skip the first id, which the first entry already gives.
+        read_id(reader)?;
+        (max_deleted_id, added) = (read_id(reader)?, reader.count()? as u64);
+    }
+    if stream.len() != len || stream.last_id() > last_id {
+        return None;
+    }
+    stream.set_ids(last_id, Some(max_deleted_id), Some(added));
+    for _ in 0..reader.count()? {
+        let name = reader.string()?;
+        let mut group = group(reader, layout, rules)?;
+        if layout == Layout::Entries && rules == StreamRules::V2 {
+            group.entries_read = stream.added_up_to(group.last_id, rules);
+        }
+        if stream.group(&name).is_some() {
+            return None;
+        }
+        stream.put_group(&name, group);
+    }
+    if layout >= Layout::Idempotent {
+        let idempotency = idempotency(reader)?;
+        if rules == StreamRules::V2 {
+            stream.set_idempotency(idempotency);
+        }
+    }
+    Some(stream.into_value())
+}
+
+/// The idempotency window, each producer's messages, and two counters.
+fn idempotency(reader: &mut Reader<'_>) -> Option<Idempotency> {
+    let mut setting = |max: u32| Some(reader.count()?.clamp(1, max as usize) as u32);
+    let mut idempotency = Idempotency::new(IdempotencyWindow {
+        duration_s: setting(STREAM_IDMP_DURATION_S_MAX)?,
+        messages_max: setting(STREAM_IDMP_MESSAGES_MAX)?,
+    });
+    for _ in 0..reader.count()? {
+        let producer = reader.string()?;
+        for _ in 0..reader.count()? {
+            let (iid, id) = (reader.string()?, read_id(reader)?);
+            // No command can name such a producer.
+            if !producer.is_empty() {
+                idempotency.record(&producer, &iid, id);
+            }
+        }
+    }
+    idempotency.added = reader.count()? as u64;
+    idempotency.duplicates = reader.count()? as u64;
+    Some(idempotency)
+}
+
+/// Appends the entries of a listpack whose base id is `first`. Shared field names are expanded for each entry, so
+/// `bytes_max` limits the stream's size.
+fn entries<'e>(
+    first: StreamId,
+    elements: &mut impl Iterator<Item = &'e [u8]>,
+    stream: &mut Stream,
+    limits: &EncodingLimits,
+    bytes_max: usize,
+) -> Option<()> {
+    let next = |elements: &mut dyn Iterator<Item = &'e [u8]>| parse_int(elements.next()?);
+    let left = next(elements)?.checked_add(next(elements)?)?;
+    let shared = next(elements)?;
+    let shared = (0..shared).map(|_| elements.next());
+    let shared = shared.collect::<Option<Vec<&[u8]>>>()?;
+    next(elements).filter(|end| *end == 0)?;
+    for _ in 0..left {
+        let (flags, ms, seq) = (next(elements)?, next(elements)?, next(elements)?);
+        // The sequence delta may be negative.
+        let id = StreamId {
+            ms: first.ms.wrapping_add_signed(ms),
+            seq: first.seq.wrapping_add_signed(seq),
+        };
+        let mut fields = Vec::new();
+        if flags & SAME_FIELDS != 0 {
+            for name in &shared {
+                fields.push((*name, elements.next()?));
+            }
+        } else {
+            for _ in 0..next(elements)? {
+                fields.push((elements.next()?, elements.next()?));
+            }
+        }
+        next(elements)?;
+        if flags & DELETED == 0 {
+            if id <= stream.last_id() || fields.is_empty() || stream.heap_bytes() > bytes_max {
+                return None;
+            }
+            stream.append(id, fields.iter().copied(), limits);
+        }
+    }
+    elements.next().is_none().then_some(())
+}
+
+fn group(reader: &mut Reader<'_>, layout: Layout, rules: StreamRules) -> Option<Group> {
+    let last_id = read_id(reader)?;
+    let mut entries_read = None;
+    if layout >= Layout::Counts {
+        // -1 stands for unknown.
+        let read = reader.count()? as u64;
+        entries_read = i64::try_from(read).ok().map(|_| read);
+    }
+    let mut group = Group::new(last_id, entries_read);
+    let mut pending: Vec<(StreamId, u64, u64)> = Vec::new();
+    for _ in 0..reader.count()? {
+        let (id, delivered_ms) = (id(reader.array()?), u64::from_le_bytes(reader.array()?));
+        let deliveries = rules.capped(reader.count()? as u64);
+        if pending.last().is_some_and(|last| last.0 >= id) {
+            return None;
+        }
+        pending.push((id, delivered_ms, deliveries));
+    }
+    for _ in 0..reader.count()? {
+        let name = reader.string()?;
+        let seen_ms = u64::from_le_bytes(reader.array()?);
+        let active_ms = match layout {
+            Layout::Entries | Layout::Counts => Some(seen_ms),
+            _ => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
+        };
+        if group.consumer(&name).is_some() {
+            return None;
+        }
+        group.touch_consumer(&name, seen_ms);
+        for _ in 0..reader.count()? {
+            let id = id(reader.array()?);
+            let found = pending
+                .binary_search_by_key(&id, |pending| pending.0)
+                .ok()?;
+            if group.pending_at(id).is_some() {
+                return None;
+            }
+            let (_, delivered_ms, deliveries) = pending[found];
+            group.assign(&name, id, delivered_ms, deliveries, seen_ms);
+        }
+        group.set_active(&name, active_ms);
+    }
+    if layout >= Layout::Released {
+        for _ in 0..reader.count()? {
+            let id = id(reader.array()?);
+            let found = pending.binary_search_by_key(&id, |pending| pending.0);
+            if let Ok(at) = found
+                && rules == StreamRules::V2
+                && group.pending_at(id).is_none()
+            {
+                group.release(id, pending[at].2);
+            }
+        }
+        for (id, delivered_ms, deliveries) in pending.iter().copied() {
+            match (group.pending_at(id), rules) {
+                (Some(_), _) => {}
+                (None, StreamRules::V1) => {
+                    group.assign(RELEASED, id, delivered_ms, deliveries, delivered_ms)
+                }
+                (None, StreamRules::V2) => group.release(id, deliveries),
+            }
+        }
+    }
+    (group.pending() == pending.len()).then_some(group)
+}
+
+/// An id as 16 bytes, big-endian, so that ids sort as bytes.
+fn id(bytes: [u8; 16]) -> StreamId {
+    let both = u128::from_be_bytes(bytes);
+    StreamId {
+        ms: (both >> 64) as u64,
+        seq: both as u64,
+    }
+}
+
+/// Reads an id stored as two lengths.
+fn read_id(reader: &mut Reader<'_>) -> Option<StreamId> {
+    Some(StreamId {
+        ms: reader.count()? as u64,
+        seq: reader.count()? as u64,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::packed::Listpack;
+    use super::super::reader::put_length;
+    use super::*;
+
+    #[test]
+    fn expansion_of_shared_field_names_is_limited() {
+        let entries = 100;
+        let mut packed = Listpack::new();
+        for number in [entries, 0, 1] {
+            packed.push_number(number);
+        }
+        packed.push(&[b'n'; 4000]);
+        packed.push_number(0);
+        for entry in 0..entries {
+            for number in [SAME_FIELDS, 0, entry, 0, 4] {
+                packed.push_number(number);
+            }
+        }
+        let packed = packed.finish();
+        let mut content = vec![1, 16];
+        content.extend([0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
+        put_length(packed.len() as u64, &mut content);
+        content.extend(&packed);
+        for number in [entries, 1, entries - 1, 0] {
+            put_length(number as u64, &mut content);
+        }
+        let read = |budget| {
+            let mut reader = Reader::new(&content, budget);
+            stream(
+                &mut reader,
+                Layout::Entries,
+                &EncodingLimits::default(),
+                StreamRules::V2,
+            )
+        };
+        assert!(read(1 << 20).is_some());
+        assert!(read(100_000).is_none());
+    }
+}

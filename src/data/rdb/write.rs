@@ -1,0 +1,448 @@
+//! Encodes values in the RDB types that their receiver reads.
+
+use std::ops::{Deref, DerefMut};
+
+use crate::data::value::{
+    Group, Hash, Idempotency, IdempotencyWindow, Member, Stream, StreamEntry, StreamId, StringRef,
+    ValueRef,
+};
+
+use super::custom::{MODULE, write_custom};
+use super::lzf::Compressor;
+use super::packed::Listpack;
+use super::reader::{put_length, put_number, put_string};
+use super::receiver::Receiver;
+
+const STRING: u8 = 0;
+const LIST: u8 = 1;
+const SET: u8 = 2;
+const HASH: u8 = 4;
+const SORTED_SET: u8 = 5;
+pub(super) const STREAM: u8 = 15;
+
+/// Stream types that successively add counters, consumers' active times and idempotent producers.
+pub(super) const COUNTED_STREAM: u8 = 19;
+pub(super) const EXACT_STREAM: u8 = 21;
+pub(super) const IDEMPOTENT_STREAM: u8 = 26;
+
+/// The stream type of Redis 8.8, the first to hold both idempotent producers and released entries.
+pub(super) const FULL_STREAM: u8 = 27;
+
+/// A hash with expiring fields, from Redis 7.4 on.
+pub(super) const HASH_METADATA: u8 = 24;
+
+/// A hash with expiring fields in Valkey 9.
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
+
+/// Entry and byte limits of a stream's listpack: Redis' defaults.
+const NODE_ENTRIES: usize = 100;
+const NODE_BYTES: usize = 4096;
+
+/// Entry flag: the entry uses its listpack's shared field names.
+const SAME_FIELDS: i64 = 2;
+
+const ID_BYTES: usize = 16;
+
+/// As in Redis, a string of at least this length is compressed if that saves `COMPRESSED_GAIN` bytes.
+const COMPRESSED_MIN: usize = 21;
+const COMPRESSED_GAIN: usize = 4;
+
+/// The first byte of a compressed string.
+const COMPRESSED: u8 = 0xC3;
+
+/// Selects the RDB types in which a value is written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RdbFormat {
+    /// For Valkey, and Redis since 5. Omits a stream's entry counters and its consumers' active times.
+    Plain,
+    /// For this server, and Redis since 7.2.
+    Exact,
+    /// The oldest type that preserves all the state that the receiver supports; see [`Receiver::check`]. In types
+    /// before Redis 8.8, released stream entries go to the consumer with the empty name.
+    For(Receiver),
+}
+
+/// An output buffer with optional string compression.
+pub(super) struct RdbOutput<'o> {
+    pub bytes: &'o mut Vec<u8>,
+    /// `None` disables compression.
+    pub compressor: Option<&'o mut Compressor>,
+}
+
+impl Deref for RdbOutput<'_> {
+    type Target = Vec<u8>;
+
+    fn deref(&self) -> &Vec<u8> {
+        self.bytes
+    }
+}
+
+impl DerefMut for RdbOutput<'_> {
+    fn deref_mut(&mut self) -> &mut Vec<u8> {
+        self.bytes
+    }
+}
+
+impl RdbOutput<'_> {
+    /// Appends a string, in the shortest of its forms.
+    #[inline]
+    pub fn string(&mut self, text: &[u8]) {
+        match &mut self.compressor {
+            Some(compressor) if text.len() >= COMPRESSED_MIN => {
+                put_compressed(text, compressor, self.bytes);
+            }
+            _ => put_string(text, self.bytes),
+        }
+    }
+}
+
+fn put_compressed(text: &[u8], compressor: &mut Compressor, out: &mut Vec<u8>) {
+    let mut packed = Vec::with_capacity(text.len());
+    if !compressor.compress(text, text.len() - COMPRESSED_GAIN, &mut packed) {
+        return put_string(text, out);
+    }
+    out.push(COMPRESSED);
+    put_length(packed.len() as u64, out);
+    put_length(text.len() as u64, out);
+    out.append(&mut packed);
+}
+
+/// Appends a value's type byte and content. O(size of the value).
+pub fn write_value(value: ValueRef<'_>, format: RdbFormat, out: &mut Vec<u8>) {
+    out.push(kind_of(value, format));
+    let mut out = RdbOutput {
+        bytes: out,
+        compressor: None,
+    };
+    write_content(value, format, &mut out);
+}
+
+pub(super) fn kind_of(value: ValueRef<'_>, format: RdbFormat) -> u8 {
+    match value {
+        ValueRef::String(_) => STRING,
+        ValueRef::List(_) => LIST,
+        ValueRef::Set(_) => SET,
+        ValueRef::Hash(hash) => kind_of_hash(hash, format),
+        ValueRef::SortedSet(_) => SORTED_SET,
+        ValueRef::Custom(_) => MODULE,
+        ValueRef::Stream(stream) => kind_of_stream(stream, format),
+    }
+}
+
+fn kind_of_hash(hash: &Hash, format: RdbFormat) -> u8 {
+    match format {
+        _ if hash.next_expiry_ms().is_none() => HASH,
+        RdbFormat::For(receiver) => receiver.expiring_hash_type().unwrap_or(HASH),
+        RdbFormat::Plain | RdbFormat::Exact => HASH_METADATA,
+    }
+}
+
+fn kind_of_stream(stream: &Stream, format: RdbFormat) -> u8 {
+    let has_released = |(_, group): (&[u8], &Group)| group.released().next().is_some();
+    match format {
+        RdbFormat::For(receiver) => receiver.stream_type(stream),
+        _ if stream.idempotency().is_some() || stream.groups().any(has_released) => FULL_STREAM,
+        RdbFormat::Plain => STREAM,
+        RdbFormat::Exact => EXACT_STREAM,
+    }
+}
+
+/// Appends a value's content, without the type byte.
+#[inline]
+pub(super) fn write_content(value: ValueRef<'_>, format: RdbFormat, out: &mut RdbOutput<'_>) {
+    match value {
+        ValueRef::String(StringRef::Int(number)) if put_number(number, out) => {}
+        ValueRef::String(string) => out.string(&string.as_bytes()),
+        ValueRef::List(list) => {
+            put_length(list.len() as u64, out);
+            list.iter().for_each(|element| out.string(element));
+        }
+        ValueRef::Set(set) => {
+            put_length(set.len() as u64, out);
+            let mut digits = itoa::Buffer::new();
+            for member in set.iter() {
+                match member {
+                    Member::Int(number) if put_number(number, out) => {}
+                    member => out.string(member.bytes(&mut digits)),
+                }
+            }
+        }
+        ValueRef::Hash(hash) => write_hash(hash, kind_of_hash(hash, format), out),
+        ValueRef::SortedSet(set) => {
+            put_length(set.len() as u64, out);
+            for (member, score) in set.iter() {
+                out.string(member);
+                out.extend_from_slice(&score.to_le_bytes());
+            }
+        }
+        ValueRef::Stream(stream) => write_stream(stream, format, out),
+        ValueRef::Custom(custom) => write_custom(custom, out),
+    }
+}
+
+fn write_hash(hash: &Hash, kind: u8, out: &mut RdbOutput<'_>) {
+    let earliest_ms = hash.next_expiry_ms().filter(|_| kind == HASH_METADATA);
+    if let Some(earliest_ms) = earliest_ms {
+        out.extend_from_slice(&earliest_ms.to_le_bytes());
+    }
+    put_length(hash.len() as u64, out);
+    for (field, value) in hash.iter() {
+        if let Some(earliest_ms) = earliest_ms {
+            let at_ms = hash.expiry_ms(field);
+            put_length(
+                at_ms.map_or(0, |at_ms| (at_ms - earliest_ms).saturating_add(1)),
+                out,
+            );
+        }
+        out.string(field);
+        out.string(value);
+        if kind == VALKEY_EXPIRING_HASH {
+            // -1 stands for never.
+            let at_ms = hash.expiry_ms(field).unwrap_or(u64::MAX);
+            out.extend_from_slice(&at_ms.to_le_bytes());
+        }
+    }
+}
+
+fn write_stream(stream: &Stream, format: RdbFormat, out: &mut RdbOutput<'_>) {
+    let kind = kind_of_stream(stream, format);
+    let (mut nodes, mut count) = (Vec::new(), 0);
+    let mut entries = stream.range(StreamId::MIN, StreamId::MAX).peekable();
+    while entries.peek().is_some() {
+        let mut nodes = RdbOutput {
+            bytes: &mut nodes,
+            compressor: out.compressor.as_deref_mut(),
+        };
+        write_node(&mut entries, &mut nodes);
+        count += 1;
+    }
+    put_length(count, out);
+    out.append(&mut nodes);
+    put_length(stream.len() as u64, out);
+    put_id(stream.last_id(), out);
+    if kind >= COUNTED_STREAM {
+        put_id(stream.first().map_or(StreamId::MIN, |first| first.id), out);
+        put_id(stream.max_deleted_id(), out);
+        put_length(stream.entries_added(), out);
+    }
+    put_length(stream.groups().len() as u64, out);
+    for (name, group) in stream.groups() {
+        out.string(name);
+        write_group(group, kind, out);
+    }
+    if kind >= IDEMPOTENT_STREAM {
+        let default = Idempotency::new(IdempotencyWindow::DEFAULT);
+        write_idempotency(stream.idempotency().unwrap_or(&default), out);
+    }
+}
+
+fn write_idempotency(idempotency: &Idempotency, out: &mut RdbOutput<'_>) {
+    let window = idempotency.window();
+    put_length(window.duration_s.into(), out);
+    put_length(window.messages_max.into(), out);
+    put_length(idempotency.producers().len() as u64, out);
+    for (producer, messages) in idempotency.producers() {
+        out.string(producer);
+        put_length(messages.len() as u64, out);
+        for (iid, id) in messages {
+            out.string(iid);
+            put_id(id, out);
+        }
+    }
+    put_length(idempotency.added, out);
+    put_length(idempotency.duplicates, out);
+}
+
+/// Appends the next entries as one listpack (format in `stream.rs`). The first entry supplies the shared field names.
+fn write_node<'s>(entries: &mut impl Iterator<Item = StreamEntry<'s>>, out: &mut RdbOutput<'_>) {
+    let (mut node, mut bytes) = (Vec::new(), 0);
+    while node.len() < NODE_ENTRIES
+        && bytes < NODE_BYTES
+        && let Some(entry) = entries.next()
+    {
+        let texts = entry.fields().map(|(name, value)| name.len() + value.len());
+        bytes += texts.sum::<usize>();
+        node.push(entry);
+    }
+    let Some(first) = node.first().copied() else {
+        return;
+    };
+    let names = || first.fields().map(|(name, _)| name);
+    let name_count = names().count() as i64;
+    let mut listpack = Listpack::new();
+    for number in [node.len() as i64, 0, name_count] {
+        listpack.push_number(number);
+    }
+    names().for_each(|name| listpack.push(name));
+    listpack.push_number(0);
+    for entry in node {
+        let is_same = entry.fields().map(|(name, _)| name).eq(names());
+        let ms = entry.id.ms.wrapping_sub(first.id.ms) as i64;
+        let seq = entry.id.seq.wrapping_sub(first.id.seq) as i64;
+        for number in [if is_same { SAME_FIELDS } else { 0 }, ms, seq] {
+            listpack.push_number(number);
+        }
+        let mut elements = 3;
+        if !is_same {
+            listpack.push_number(entry.fields().count() as i64);
+            elements += 1;
+        }
+        for (name, value) in entry.fields() {
+            if !is_same {
+                listpack.push(name);
+            }
+            listpack.push(value);
+            elements += if is_same { 1 } else { 2 };
+        }
+        listpack.push_number(elements);
+    }
+    put_length(ID_BYTES as u64, out);
+    put_raw_id(first.id, out);
+    out.string(&listpack.finish());
+}
+
+fn write_group(group: &Group, kind: u8, out: &mut RdbOutput<'_>) {
+    let is_exact = kind >= EXACT_STREAM;
+    put_id(group.last_id, out);
+    if kind >= COUNTED_STREAM {
+        // -1 means unknown.
+        put_length(group.entries_read.unwrap_or(u64::MAX), out);
+    }
+    put_length(group.pending() as u64, out);
+    for pending in group.pending_from(StreamId::MIN) {
+        put_raw_id(pending.id, out);
+        out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+        put_length(pending.deliveries, out);
+    }
+    // In older types every pending entry has a consumer.
+    let orphans = match kind {
+        FULL_STREAM => Vec::new(),
+        _ => group.released().collect(),
+    };
+    let needs_owner = !orphans.is_empty() && group.consumer(b"").is_none();
+    put_length(group.consumer_count() as u64 + u64::from(needs_owner), out);
+    let mut put_consumer =
+        |name: &[u8], seen_ms: u64, active_ms: Option<u64>, mut ids: Vec<StreamId>| {
+            out.string(name);
+            out.extend_from_slice(&seen_ms.to_le_bytes());
+            if is_exact {
+                // -1 means never active.
+                out.extend_from_slice(&active_ms.unwrap_or(u64::MAX).to_le_bytes());
+            }
+            if name.is_empty() {
+                ids.extend(&orphans);
+            }
+            put_length(ids.len() as u64, out);
+            ids.into_iter().for_each(|id| put_raw_id(id, out));
+        };
+    if needs_owner {
+        put_consumer(b"", 0, None, Vec::new());
+    }
+    for consumer in group.consumers() {
+        let pending = group.pending_of(consumer, StreamId::MIN);
+        let ids = pending.map(|pending| pending.id).collect();
+        put_consumer(&consumer.name, consumer.seen_ms, consumer.active_ms, ids);
+    }
+    if kind == FULL_STREAM {
+        put_length(group.released().len() as u64, out);
+        group.released().for_each(|id| put_raw_id(id, out));
+    }
+}
+
+/// An id as two numbers.
+fn put_id(id: StreamId, out: &mut Vec<u8>) {
+    put_length(id.ms, out);
+    put_length(id.seq, out);
+}
+
+/// An id as bytes that sort as ids do.
+fn put_raw_id(id: StreamId, out: &mut Vec<u8>) {
+    out.extend_from_slice(&id.ms.to_be_bytes());
+    out.extend_from_slice(&id.seq.to_be_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Dialect, read_value};
+    use super::*;
+    use crate::data::value::{EncodingLimits, Kind, List, Set, SortedSet, Text, Value};
+
+    fn limits() -> EncodingLimits {
+        EncodingLimits::default()
+    }
+
+    /// A stream with fields of all kinds, a deleted entry, and groups.
+    fn stream() -> Value {
+        let (mut stream, long) = (Stream::default(), vec![b'x'; 5000]);
+        for number in 0..250u64 {
+            let id = StreamId {
+                ms: 5 + number / 3,
+                seq: number % 3 + 1,
+            };
+            let value = (number * number * 1_000_003).to_string();
+            let fields: &[(&[u8], &[u8])] = match number % 7 {
+                0 => &[(b"other", b"-4097"), (b"more", &long)],
+                _ => &[(b"field", value.as_bytes())],
+            };
+            stream.append(id, fields.iter().copied(), &limits());
+        }
+        stream.delete(StreamId { ms: 6, seq: 1 });
+        let mut group = Group::new(StreamId { ms: 9, seq: 2 }, Some(11));
+        group.touch_consumer(b"idle", 5);
+        for ms in 5..9 {
+            group.assign(b"busy", StreamId { ms, seq: 2 }, 1000 + ms, 3, 70_000);
+        }
+        stream.put_group(b"group", group);
+        stream.put_group(b"7", Group::new(StreamId::MIN, None));
+        stream.into_value()
+    }
+
+    fn values() -> Vec<Value> {
+        let texts: Vec<Vec<u8>> = (0..300)
+            .map(|number| format!("{}", number * 77 - 900).into())
+            .collect();
+        let (mut list, mut set, mut hash) = (List::default(), Set::default(), Hash::default());
+        let (mut expiring, mut scores) = (Hash::default(), SortedSet::default());
+        for (number, text) in texts.iter().enumerate() {
+            list.push_back(text);
+            set.insert(text, &limits());
+            hash.insert(text, b"", &limits());
+            expiring.insert(text, b"value", &limits());
+            scores.insert(text, number as f64 / 7.0, &limits());
+        }
+        list.update_encoding(&limits());
+        expiring.set_expiry(b"-900", Some(1_900_000_000_000));
+        expiring.set_expiry(b"-823", Some(1_800_000_000_000));
+        let strings = [&b"text"[..], b"-12", b"9223372036854775807", b""];
+        let strings = strings.map(|text| Text::value(text).into_value());
+        let large = [list.into_value(), set.into_value(), hash.into_value()];
+        let others = [expiring.into_value(), scores.into_value(), stream()];
+        strings.into_iter().chain(large).chain(others).collect()
+    }
+
+    fn image(value: &Value) -> Vec<u8> {
+        let mut image = Vec::new();
+        value.write_image(&mut image);
+        image
+    }
+
+    #[test]
+    fn values_round_trip() {
+        for value in values() {
+            let mut exact = Vec::new();
+            write_value(value.view(), RdbFormat::Exact, &mut exact);
+            let read = read_value(&exact, Dialect::Redis, &limits());
+            let read = read.unwrap_or_else(|| panic!("{}", value.type_name()));
+            if value.type_name() != "stream" {
+                assert_eq!(image(&read), image(&value), "{}", value.type_name());
+            }
+            // Loading rebuilds a stream's blocks, so its image may differ, but its RDB encoding must not.
+            let mut again = Vec::new();
+            write_value(read.view(), RdbFormat::Exact, &mut again);
+            assert!(again == exact, "{}", value.type_name());
+            let mut plain = Vec::new();
+            write_value(value.view(), RdbFormat::Plain, &mut plain);
+            assert!(read_value(&plain, Dialect::Redis, &limits()).is_some());
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! Chunks: the serialized form in which keys move to and from checkpoints, and to followers.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 1 | layout version, [`CHUNK_VERSION`] |
+//! | .. | records to the end |
+//!
+//! Numbers are little-endian. A record is one of
+//!
+//! | kind | fields after the kind byte |
+//! |---|---|
+//! | 1 entry | version u64, db u8, expires_at_ms u64, key bytes u32, image bytes u64, key, value image |
+//! | 2 tombstones | db u8, first slot u16, slots u16, version u64 of each slot |
+//! | 3 database | db u8, entries u64, cleared version u64 |
+//! | 4 catalog | image bytes u32, image (`catalog/change.rs`) |
+//! | 5 removed | db u8, key bytes u32, key |
+//! | 6 inherited | database mask u16, first slot u16, exclusive end slot u16 |
+//!
+//! Kinds 5 and 6 describe an incremental checkpoint and never leave the node. Loading and exporting produce a full
+//! image, which has neither.
+//!
+//! An entry's digest covers the contiguous fields from `db` on. A database record holds one shard's entry count, which
+//! readers verify.
+
+use super::field::{ImageError, ImageReader};
+use super::{Digest, Value, ValueRef};
+use crate::base::limits::DATABASES;
+
+/// The format version of chunks and of the value images in them.
+pub const CHUNK_VERSION: u8 = 3;
+
+const ENTRY: u8 = 1;
+const TOMBSTONES: u8 = 2;
+const DATABASE: u8 = 3;
+const CATALOG: u8 = 4;
+const REMOVED: u8 = 5;
+const INHERITED: u8 = 6;
+
+/// The offset of an entry's digested fields, after kind and version.
+const DIGESTED_FROM: usize = 9;
+
+/// Where an entry's key begins in its record.
+pub const ENTRY_KEY_AT: usize = DIGESTED_FROM + 1 + 8 + 4 + 8;
+
+/// Where a removed key begins in its record.
+pub const REMOVED_KEY_AT: usize = 2 + 4;
+
+/// One record of a chunk.
+#[derive(Debug, Clone, Copy)]
+pub enum Record<'c> {
+    Entry(EntryImage<'c>),
+    Tombstones(TombstoneBlock<'c>),
+    /// One shard's summary of database `db`.
+    Database {
+        db: u8,
+        entries: u64,
+        cleared_version: u64,
+    },
+    /// The catalog. Opaque here.
+    Catalog(&'c [u8]),
+    /// A key deleted since the previous checkpoint. An entry for it in the same checkpoint takes precedence.
+    Removed {
+        db: u8,
+        key: &'c [u8],
+    },
+    /// A range in which the previous checkpoint's entries still apply, unless replaced or removed.
+    Inherited(InheritedRange),
+}
+
+/// Databases in a range of slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InheritedRange {
+    /// Bit n stands for database n.
+    pub databases: u16,
+    pub slot_first: u16,
+    /// Exclusive.
+    pub slot_end: u16,
+}
+
+const _: () = assert!(DATABASES <= u16::BITS as usize);
+
+/// An entry as it was at the position of the image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryImage<'c> {
+    pub db: u8,
+    pub key: &'c [u8],
+    /// Unix time in ms; 0 = never.
+    pub expires_at_ms: u64,
+    pub version: u64,
+    /// Bytes for [`Value::read_image`].
+    pub value: &'c [u8],
+    digested: &'c [u8],
+}
+
+impl EntryImage<'_> {
+    /// The entry's share of the keyspace's digest. O(length).
+    pub fn digest(&self) -> Digest {
+        Digest::of_entry(self.digested)
+    }
+}
+
+/// Versions at which keys were last deleted, by slot.
+#[derive(Debug, Clone, Copy)]
+pub struct TombstoneBlock<'c> {
+    pub db: u8,
+    slot_first: u16,
+    versions: &'c [u8],
+}
+
+impl TombstoneBlock<'_> {
+    /// (slot, version) of every slot in which a key was deleted.
+    pub fn iter(&self) -> impl Iterator<Item = (u16, u64)> {
+        let versions = self.versions.as_chunks::<8>().0.iter();
+        (self.slot_first..)
+            .zip(versions.map(|bytes| u64::from_le_bytes(*bytes)))
+            .filter(|&(_, version)| version != 0)
+    }
+}
+
+/// Writes the version byte if `chunk` is empty. Call before the first record.
+pub fn start_chunk(chunk: &mut Vec<u8>) {
+    if chunk.is_empty() {
+        chunk.push(CHUNK_VERSION);
+    }
+}
+
+/// Appends an entry. O(size of the value).
+pub fn put_entry(
+    out: &mut Vec<u8>,
+    db: u8,
+    key: &[u8],
+    expires_at_ms: u64,
+    version: u64,
+    value: ValueRef<'_>,
+) {
+    out.push(ENTRY);
+    out.extend_from_slice(&version.to_le_bytes());
+    out.push(db);
+    out.extend_from_slice(&expires_at_ms.to_le_bytes());
+    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
+    let length_at = out.len();
+    out.extend_from_slice(&0u64.to_le_bytes());
+    out.extend_from_slice(key);
+    let image_at = out.len();
+    value.write_image(out);
+    // Backpatch the image length.
+    let length = (out.len() - image_at) as u64;
+    out[length_at..length_at + 8].copy_from_slice(&length.to_le_bytes());
+}
+
+/// An entry's contribution to a replica digest. `round` selects the sampled part of a large value. `bytes` is scratch
+/// space.
+pub fn sample_digest(
+    bytes: &mut Vec<u8>,
+    db: u8,
+    key: &[u8],
+    expires_at_ms: u64,
+    value: &Value,
+    round: u64,
+) -> Digest {
+    bytes.clear();
+    bytes.push(db);
+    bytes.extend_from_slice(&expires_at_ms.to_le_bytes());
+    bytes.extend_from_slice(&(key.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(key);
+    value.write_sample(round, bytes);
+    Digest::of_entry(bytes)
+}
+
+/// Appends the tombstones of the slots from `slot_first` on.
+pub fn put_tombstones(out: &mut Vec<u8>, db: u8, slot_first: u16, versions: &[u64]) {
+    out.push(TOMBSTONES);
+    out.push(db);
+    out.extend_from_slice(&slot_first.to_le_bytes());
+    out.extend_from_slice(&(versions.len() as u16).to_le_bytes());
+    for version in versions {
+        out.extend_from_slice(&version.to_le_bytes());
+    }
+}
+
+/// Appends a shard's summary of a database.
+pub fn put_database(out: &mut Vec<u8>, db: u8, entries: u64, cleared_version: u64) {
+    out.push(DATABASE);
+    out.push(db);
+    out.extend_from_slice(&entries.to_le_bytes());
+    out.extend_from_slice(&cleared_version.to_le_bytes());
+}
+
+/// Appends the catalog.
+pub fn put_catalog(out: &mut Vec<u8>, image: &[u8]) {
+    out.push(CATALOG);
+    out.extend_from_slice(&(image.len() as u32).to_le_bytes());
+    out.extend_from_slice(image);
+}
+
+/// Appends a removed key.
+pub fn put_removed(out: &mut Vec<u8>, db: u8, key: &[u8]) {
+    out.extend_from_slice(&[REMOVED, db]);
+    out.extend_from_slice(&(key.len() as u32).to_le_bytes());
+    out.extend_from_slice(key);
+}
+
+/// Appends a range inherited from the previous checkpoint.
+pub fn put_inherited(out: &mut Vec<u8>, range: InheritedRange) {
+    out.push(INHERITED);
+    for number in [range.databases, range.slot_first, range.slot_end] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+}
+
+/// Reads a chunk record by record.
+pub struct ChunkReader<'c>(ImageReader<'c>);
+
+impl<'c> ChunkReader<'c> {
+    /// # Errors
+    /// The chunk has another format version.
+    pub fn new(chunk: &'c [u8]) -> Result<Self, ImageError> {
+        let mut reader = ImageReader::new(chunk);
+        match reader.byte()? {
+            CHUNK_VERSION => Ok(ChunkReader(reader)),
+            _ => Err(ImageError("layout of another version")),
+        }
+    }
+
+    /// Bytes that were not read yet.
+    pub fn rest_bytes(&self) -> usize {
+        self.0.rest().len()
+    }
+
+    /// The next record and its bytes, `None` at the end.
+    ///
+    /// # Errors
+    /// The record is malformed, which makes the rest of the chunk unreadable.
+    pub fn next_record(&mut self) -> Result<Option<(Record<'c>, &'c [u8])>, ImageError> {
+        let bytes = self.0.rest();
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        let (record, length) = read_record(bytes)?;
+        self.0.take(length)?;
+        Ok(Some((record, &bytes[..length])))
+    }
+}
+
+/// The record that `bytes` begin with, and its length.
+///
+/// # Errors
+/// The record is malformed or truncated.
+pub fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), ImageError> {
+    let mut reader = ImageReader::new(bytes);
+    let record = match reader.byte()? {
+        ENTRY => {
+            let version = reader.u64()?;
+            let db = reader.byte()?;
+            let expires_at_ms = reader.u64()?;
+            let key_length = reader.u32()? as usize;
+            let value_length =
+                usize::try_from(reader.u64()?).map_err(|_| ImageError("too long"))?;
+            let key = reader.take(key_length)?;
+            let value = reader.take(value_length)?;
+            Record::Entry(EntryImage {
+                db,
+                key,
+                expires_at_ms,
+                version,
+                value,
+                digested: &bytes[DIGESTED_FROM..bytes.len() - reader.rest().len()],
+            })
+        }
+        TOMBSTONES => {
+            let db = reader.byte()?;
+            let slot_first = reader.u16()?;
+            let slots = reader.u16()? as usize;
+            if slot_first as usize + slots > crate::base::slot::SLOTS {
+                return Err(ImageError("slot out of range"));
+            }
+            let versions = reader.take(slots * 8)?;
+            Record::Tombstones(TombstoneBlock {
+                db,
+                slot_first,
+                versions,
+            })
+        }
+        DATABASE => Record::Database {
+            db: reader.byte()?,
+            entries: reader.u64()?,
+            cleared_version: reader.u64()?,
+        },
+        CATALOG => Record::Catalog(reader.field()?),
+        REMOVED => Record::Removed {
+            db: reader.byte()?,
+            key: reader.field()?,
+        },
+        INHERITED => Record::Inherited(InheritedRange {
+            databases: reader.u16()?,
+            slot_first: reader.u16()?,
+            slot_end: reader.u16()?,
+        }),
+        _ => return Err(ImageError("unknown record type")),
+    };
+    Ok((record, bytes.len() - reader.rest().len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::value::Text;
+
+    const RANGE: InheritedRange = InheritedRange {
+        databases: 1 << 3,
+        slot_first: 7,
+        slot_end: 300,
+    };
+
+    fn sample() -> Vec<u8> {
+        let mut chunk = Vec::new();
+        start_chunk(&mut chunk);
+        start_chunk(&mut chunk);
+        put_database(&mut chunk, 3, 1, 7);
+        let value = Value::String(Text::value(b"value"));
+        put_entry(&mut chunk, 3, b"key", 99, 1 << 40, value.view());
+        put_tombstones(&mut chunk, 3, 256, &[0, 5, 0, 6]);
+        put_catalog(&mut chunk, b"catalog");
+        put_removed(&mut chunk, 3, b"gone");
+        put_inherited(&mut chunk, RANGE);
+        chunk
+    }
+
+    #[test]
+    fn records_round_trip() {
+        let chunk = sample();
+        let mut reader = ChunkReader::new(&chunk).unwrap();
+        let (record, _) = reader.next_record().unwrap().unwrap();
+        assert!(matches!(
+            record,
+            Record::Database {
+                db: 3,
+                entries: 1,
+                cleared_version: 7
+            }
+        ));
+        let (Record::Entry(entry), bytes) = reader.next_record().unwrap().unwrap() else {
+            panic!("an entry");
+        };
+        assert_eq!((entry.db, entry.key), (3, &b"key"[..]));
+        assert_eq!((entry.expires_at_ms, entry.version), (99, 1 << 40));
+        assert_eq!(&bytes[ENTRY_KEY_AT..][..3], b"key");
+        assert_eq!(read_record(bytes).unwrap().1, bytes.len());
+        let (Record::Tombstones(tombstones), _) = reader.next_record().unwrap().unwrap() else {
+            panic!("tombstones");
+        };
+        assert_eq!(tombstones.iter().collect::<Vec<_>>(), [(257, 5), (259, 6)]);
+        let (record, _) = reader.next_record().unwrap().unwrap();
+        assert!(matches!(record, Record::Catalog(b"catalog")));
+        let (record, bytes) = reader.next_record().unwrap().unwrap();
+        assert!(matches!(
+            record,
+            Record::Removed {
+                db: 3,
+                key: b"gone"
+            }
+        ));
+        assert_eq!(&bytes[REMOVED_KEY_AT..], b"gone");
+        let (record, _) = reader.next_record().unwrap().unwrap();
+        assert!(matches!(record, Record::Inherited(range) if range == RANGE));
+        assert!(reader.next_record().unwrap().is_none());
+    }
+
+    #[test]
+    fn a_truncated_chunk_fails_or_ends_at_a_record_boundary() {
+        let chunk = sample();
+        let mut ends = 0;
+        for cut in 1..chunk.len() {
+            let mut reader = ChunkReader::new(&chunk[..cut]).unwrap();
+            loop {
+                match reader.next_record() {
+                    Ok(Some(_)) => {}
+                    Ok(None) => break ends += 1,
+                    Err(_) => break,
+                }
+            }
+        }
+        assert_eq!(ends, 6, "cuts between records");
+        assert!(ChunkReader::new(&[]).is_err());
+        assert!(ChunkReader::new(&[9]).is_err());
+    }
+}

@@ -1,0 +1,505 @@
+//! Hashes: fields with values.
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
+
+use super::encoding::EncodingLimits;
+use super::expiries::Expiries;
+use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::members::{Members, Record, scan_step};
+use super::packed::{
+    Block, Either, Full, PACKED_BYTES_MAX, REPACKED_MAX, Thin, View, ViewMut, may_repack, records,
+};
+use super::{Kind, Value};
+
+/// A map of byte strings with a deterministic order: a new field is appended, and a removal moves the last field into
+/// the gap.
+#[derive(Debug, Clone)]
+pub struct Hash(Thin<Large>);
+
+#[derive(Debug, Clone)]
+struct Large {
+    fields: Members<true>,
+    is_hashtable: bool,
+    /// Present if any field has an expiry. Such a hash is never packed.
+    expiries: Option<Box<Expiries>>,
+}
+
+/// Flag: the reported encoding is `hashtable`. It is never cleared.
+const HASHTABLE: u8 = 1;
+
+/// Image flag: expiries follow the fields.
+const EXPIRES: u8 = 2;
+
+/// A view of a hash at a given time, which hides expired fields.
+#[derive(Clone, Copy)]
+pub struct Fields<'h> {
+    hash: &'h Hash,
+    /// The time, or `None` if no field has expired by then.
+    now_ms: Option<u64>,
+}
+
+impl<'h> Fields<'h> {
+    #[inline]
+    fn is_live(self, field: &[u8]) -> bool {
+        let Some(now_ms) = self.now_ms else {
+            return true;
+        };
+        let at_ms = self.hash.expiry_ms(field);
+        at_ms.is_none_or(|at_ms| at_ms > now_ms)
+    }
+
+    /// The value of a field. O(1), or O(log n) if any field has expired.
+    #[inline]
+    pub fn get(self, field: &[u8]) -> Option<&'h [u8]> {
+        self.hash.get(field).filter(|_| self.is_live(field))
+    }
+
+    /// All fields with their values, in order.
+    pub fn iter(self) -> impl Iterator<Item = (&'h [u8], &'h [u8])> {
+        let fields = self.hash.iter();
+        fields.filter(move |(field, _)| self.is_live(field))
+    }
+
+    /// The number of live fields. O(1 + expired fields).
+    pub fn len(self) -> usize {
+        let expired = self
+            .now_ms
+            .map_or(0, |now_ms| self.hash.due(now_ms).count());
+        self.hash.len() - expired
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// As [`Hash::scan`].
+    pub fn scan(
+        self,
+        cursor: u64,
+        count: usize,
+    ) -> (u64, impl Iterator<Item = (&'h [u8], &'h [u8])>) {
+        let (next, fields) = self.hash.scan(cursor, count);
+        (next, fields.filter(move |(field, _)| self.is_live(field)))
+    }
+
+    /// The underlying hash if no field has expired, which allows access by index.
+    pub fn unfiltered(self) -> Option<&'h Hash> {
+        self.now_ms.is_none().then_some(self.hash)
+    }
+}
+
+impl Default for Hash {
+    fn default() -> Self {
+        Hash(Thin::packed(Block::new(0)))
+    }
+}
+
+impl Hash {
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.count(),
+            View::Large(large) => large.fields.len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The value of a field. O(1).
+    #[inline]
+    pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
+        match self.0.view() {
+            View::Packed(block) => {
+                let found = records::find::<true>(block, field)?;
+                Some(records::value(block, found))
+            }
+            View::Large(large) => large.fields.get(field).map(Record::value),
+        }
+    }
+
+    /// Sets a field. Returns whether it is new. O(1).
+    #[inline]
+    pub fn insert(&mut self, field: &[u8], value: &[u8], limits: &EncodingLimits) -> bool {
+        let is_new = match self.0.view_mut() {
+            ViewMut::Packed(block) => records::insert::<true>(block, field, value),
+            ViewMut::Large(large) => Ok(large.fields.insert(field, value)),
+        };
+        let is_new = is_new.unwrap_or_else(|Full| self.enlarge(field, value));
+        if field.len() > limits.hash_bytes
+            || value.len() > limits.hash_bytes
+            || (is_new && self.len() > limits.hash_fields)
+        {
+            self.set_hashtable(true);
+        }
+        is_new
+    }
+
+    /// Removes a field. Returns whether it existed. O(1).
+    #[inline]
+    pub fn remove(&mut self, field: &[u8]) -> bool {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => records::remove::<true>(block, field),
+            ViewMut::Large(large) => {
+                let is_removed = large.fields.remove(field).is_some();
+                if let Some(expiries) = &mut large.expiries {
+                    expiries.set(field, None);
+                    if expiries.is_empty() {
+                        large.expiries = None;
+                    }
+                }
+                if may_repack(large.fields.len()) && large.expiries.is_none() {
+                    self.repack();
+                }
+                is_removed
+            }
+        }
+    }
+
+    #[inline]
+    fn expiries(&self) -> Option<&Expiries> {
+        match self.0.view() {
+            View::Packed(_) => None,
+            View::Large(large) => large.expiries.as_deref(),
+        }
+    }
+
+    /// A view of the fields that are live at `now_ms`. O(1).
+    #[inline]
+    pub fn fields_at(&self, now_ms: u64) -> Fields<'_> {
+        let next_ms = self.next_expiry_ms();
+        Fields {
+            hash: self,
+            now_ms: next_ms.filter(|next| *next <= now_ms).map(|_| now_ms),
+        }
+    }
+
+    /// The earliest field expiry, in Unix ms.
+    #[inline]
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        self.expiries()?.next_ms()
+    }
+
+    /// The latest field expiry, in Unix ms. O(log n).
+    pub fn last_expiry_ms(&self) -> Option<u64> {
+        self.expiries()?.last_ms()
+    }
+
+    /// A field's expiry. `None` if it has none or does not exist. O(log n).
+    pub fn expiry_ms(&self, field: &[u8]) -> Option<u64> {
+        self.expiries()?.get(field)
+    }
+
+    /// Fields that have expired at `now_ms`, in the order of their times.
+    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        let expiries = self.expiries().into_iter();
+        expiries.flat_map(move |expiries| expiries.due(now_ms))
+    }
+
+    /// Sets or removes the expiry of a field, if it exists. O(log n), or O(n) for the first expiry of a packed hash.
+    pub fn set_expiry(&mut self, field: &[u8], at_ms: Option<u64>) {
+        if (at_ms.is_none() && self.expiries().is_none()) || self.get(field).is_none() {
+            return;
+        }
+        if matches!(self.0.view(), View::Packed(_)) {
+            self.0 = Thin::large(self.to_large());
+        }
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return;
+        };
+        let expiries = large.expiries.get_or_insert_default();
+        expiries.set(field, at_ms);
+        if expiries.is_empty() {
+            large.expiries = None;
+            if large.fields.len() <= REPACKED_MAX {
+                self.repack();
+            }
+        }
+    }
+
+    /// Removes a field if it has expired. Call before setting it again. O(1) if no field has an expiry.
+    #[inline]
+    pub fn remove_if_expired(&mut self, field: &[u8], now_ms: u64) {
+        let is_due = |at_ms: u64| at_ms <= now_ms;
+        if self.next_expiry_ms().is_some_and(is_due) && self.expiry_ms(field).is_some_and(is_due) {
+            self.remove(field);
+        }
+    }
+
+    /// Returns the next field expiry for the keyspace to schedule, and remembers it. With `only_if_earlier`, returns
+    /// `None` if the scheduled time is already early enough.
+    pub fn schedule_expiry(&mut self, only_if_earlier: bool) -> Option<u64> {
+        let ViewMut::Large(large) = self.0.view_mut() else {
+            return None;
+        };
+        let expiries = large.expiries.as_deref_mut()?;
+        let (next_ms, scheduled_ms) = (expiries.next_ms()?, expiries.scheduled_ms);
+        let is_scheduled = only_if_earlier && scheduled_ms != 0 && scheduled_ms <= next_ms;
+        (!is_scheduled).then(|| {
+            expiries.scheduled_ms = next_ms;
+            next_ms
+        })
+    }
+
+    /// The time scheduled in the keyspace's expiry index.
+    pub fn scheduled_ms(&self) -> Option<u64> {
+        self.expiries().map(|expiries| expiries.scheduled_ms)
+    }
+
+    /// Field and value at `index`. O(1).
+    #[inline]
+    pub fn at(&self, index: usize) -> Option<(&[u8], &[u8])> {
+        match self.0.view() {
+            View::Packed(block) => records::at::<true>(block, index),
+            View::Large(large) => {
+                let record = large.fields.at(index);
+                record.map(|record| (record.name(), record.value()))
+            }
+        }
+    }
+
+    /// All fields with their values, in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        match self.0.view() {
+            View::Packed(block) => Either::Packed(records::iter::<true>(block)),
+            View::Large(large) => {
+                let records = large.fields.iter();
+                Either::Large(records.map(|record| (record.name(), record.value())))
+            }
+        }
+    }
+
+    /// One step of a scan: the next cursor (0 at the end) and the fields visited.
+    pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], &[u8])>) {
+        let count = match self.is_hashtable() {
+            true => count,
+            false => self.len(),
+        };
+        let (next, indexes) = scan_step(self.len(), cursor, count);
+        (next, indexes.filter_map(|index| self.at(index)))
+    }
+
+    #[inline]
+    fn is_hashtable(&self) -> bool {
+        match self.0.view() {
+            View::Packed(block) => block.flags() & HASHTABLE != 0,
+            View::Large(large) => large.is_hashtable,
+        }
+    }
+
+    fn set_hashtable(&mut self, is_hashtable: bool) {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => block.set_flags(is_hashtable as u8 * HASHTABLE),
+            ViewMut::Large(large) => large.is_hashtable = is_hashtable,
+        }
+    }
+
+    pub(super) fn encoding(&self) -> &'static str {
+        match self.is_hashtable() {
+            true => "hashtable",
+            false => "listpack",
+        }
+    }
+
+    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+        let expiries = self.expiries();
+        let expires = if expiries.is_some() { EXPIRES } else { 0 };
+        out.push((self.is_hashtable() as u8 * HASHTABLE) | expires);
+        put_count(self.len(), out);
+        for (field, value) in self.iter() {
+            put_field(field, out);
+            put_field(value, out);
+        }
+        if let Some(expiries) = expiries {
+            expiries.write_image(out);
+        }
+    }
+
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Hash, ImageError> {
+        let flags = reader.byte()?;
+        let mut hash = Hash::default();
+        for _ in 0..reader.u32()? {
+            let field = reader.field()?;
+            hash.insert(field, reader.field()?, &EncodingLimits::NONE);
+        }
+        hash.set_hashtable(flags & HASHTABLE != 0);
+        if flags & EXPIRES != 0 {
+            Expiries::read_image(reader, |field, at_ms| {
+                hash.get(field)
+                    .ok_or(ImageError("an expiry without a field"))?;
+                hash.set_expiry(field, Some(at_ms));
+                Ok(())
+            })?;
+        }
+        Ok(hash)
+    }
+
+    /// Copies the fields into the large form.
+    fn to_large(&self) -> Large {
+        let mut large = Large {
+            fields: Members::new(),
+            is_hashtable: self.is_hashtable(),
+            expiries: None,
+        };
+        for (field, value) in self.iter() {
+            large.fields.insert(field, value);
+        }
+        large
+    }
+
+    /// Converts to the large form and sets a field. Returns whether it is new.
+    #[cold]
+    fn enlarge(&mut self, field: &[u8], value: &[u8]) -> bool {
+        let mut large = self.to_large();
+        let is_new = large.fields.insert(field, value);
+        self.0 = Thin::large(large);
+        is_new
+    }
+
+    /// Converts back to the packed form if the remaining fields fit.
+    #[cold]
+    fn repack(&mut self) {
+        let mut block = Block::new(self.is_hashtable() as u8 * HASHTABLE);
+        for (field, value) in self.iter() {
+            let added = records::push::<true>(&mut block, field, value, records::NO_TAIL);
+            if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
+                return;
+            }
+        }
+        self.0 = Thin::packed(block);
+    }
+}
+
+impl Drop for Large {
+    /// Frees a hash with many fields on another thread.
+    fn drop(&mut self) {
+        if self.fields.len() > INLINE_FREE_ELEMENTS_MAX {
+            let fields = std::mem::replace(&mut self.fields, Members::new());
+            discard((fields, self.expiries.take()));
+        }
+    }
+}
+
+impl Kind for Hash {
+    #[inline]
+    fn has_volatile_fields(&self) -> bool {
+        self.next_expiry_ms().is_some()
+    }
+
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
+    }
+
+    fn into_value(self) -> Value {
+        Value::Hash(self)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.heap_bytes(),
+            View::Large(large) => {
+                let expiries = large.expiries.as_deref();
+                Thin::<Large>::LARGE_BYTES
+                    + large.fields.heap_bytes()
+                    + expiries.map_or(0, Expiries::heap_bytes)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_expire_independently() {
+        let mut hash = Hash::default();
+        let limits = EncodingLimits::default();
+        for field in [b"a", b"b", b"c", b"d"] {
+            hash.insert(field, b"value", &limits);
+        }
+        let packed = hash.heap_bytes();
+        for (field, at_ms) in [(b"a", 30), (b"b", 10), (b"c", 20), (b"x", 5)] {
+            hash.set_expiry(field, Some(at_ms));
+        }
+        let live = |hash: &Hash, now_ms| {
+            let fields = hash.fields_at(now_ms);
+            let names: Vec<u8> = fields.iter().map(|(field, _)| field[0]).collect();
+            assert_eq!(names.len(), fields.len());
+            assert_eq!(fields.unfiltered().is_some(), names.len() == hash.len());
+            String::from_utf8(names).unwrap()
+        };
+        assert_eq!(live(&hash, 9), "abcd");
+        assert_eq!(live(&hash, 10), "acd");
+        assert_eq!(live(&hash, 99), "d");
+        assert_eq!(hash.fields_at(20).get(b"c"), None);
+        assert_eq!(hash.fields_at(20).get(b"a"), Some(&b"value"[..]));
+        assert!(hash.due(20).eq([&b"b"[..], b"c"]));
+        let mut image = Vec::new();
+        hash.write_image(&mut image);
+        let mut restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert_eq!(restored.expiry_ms(b"c"), Some(20));
+        assert_eq!(live(&restored, 10), "acd");
+        // Overwriting keeps the expiry; removing and reinserting clears it.
+        restored.insert(b"b", b"other", &limits);
+        assert_eq!(restored.next_expiry_ms(), Some(10));
+        assert!(restored.remove(b"b"));
+        restored.insert(b"b", b"value", &limits);
+        restored.set_expiry(b"c", None);
+        assert_eq!(
+            (restored.next_expiry_ms(), live(&restored, 99).len()),
+            (Some(30), 3)
+        );
+        restored.set_expiry(b"a", None);
+        assert_eq!(
+            (restored.next_expiry_ms(), restored.heap_bytes()),
+            (None, packed)
+        );
+    }
+
+    #[test]
+    fn a_later_expiry_is_scheduled_only_on_request() {
+        let mut hash = Hash::default();
+        hash.insert(b"a", b"", &EncodingLimits::default());
+        hash.insert(b"b", b"", &EncodingLimits::default());
+        assert_eq!(hash.schedule_expiry(true), None);
+        for (at_ms, scheduled) in [(50, Some(50)), (60, None), (40, Some(40))] {
+            hash.set_expiry(b"a", Some(at_ms));
+            assert_eq!(hash.schedule_expiry(true), scheduled);
+            assert!(hash.scheduled_ms() <= hash.next_expiry_ms());
+        }
+        hash.set_expiry(b"b", Some(70));
+        hash.remove(b"a");
+        assert_eq!(
+            (hash.schedule_expiry(true), hash.scheduled_ms()),
+            (None, Some(40))
+        );
+        assert_eq!(
+            (hash.schedule_expiry(false), hash.scheduled_ms()),
+            (Some(70), Some(70))
+        );
+    }
+
+    #[test]
+    fn image_keeps_order_and_bytes() {
+        let mut hash = Hash::default();
+        for number in 0..600 {
+            hash.insert(
+                format!("field {number}").as_bytes(),
+                &vec![b'v'; number % 40],
+                &EncodingLimits::default(),
+            );
+        }
+        for number in (0..600).step_by(5) {
+            assert!(hash.remove(format!("field {number}").as_bytes()));
+        }
+        let mut image = Vec::new();
+        hash.write_image(&mut image);
+        let restored = Hash::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(hash.iter().eq(restored.iter()));
+        assert_eq!(restored.encoding(), "hashtable");
+        assert_eq!(restored.get(b"field 39"), Some(&[b'v'; 39][..]));
+    }
+}

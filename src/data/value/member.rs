@@ -1,0 +1,45 @@
+//! A borrowed member of a set.
+
+use std::borrow::Cow;
+
+use crate::net::resp::Reply;
+
+/// A member in its stored form. An integer has no bytes to borrow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Member<'s> {
+    Bytes(&'s [u8]),
+    /// Stands for its decimal form.
+    Int(i64),
+}
+
+impl<'s> Member<'s> {
+    /// As a bulk reply, without a copy.
+    #[inline]
+    pub fn reply(self) -> Reply<'s> {
+        match self {
+            Member::Bytes(bytes) => Reply::bulk(bytes),
+            Member::Int(number) => Reply::BulkInt(number),
+        }
+    }
+
+    /// The member's bytes. An integer is formatted into `digits`.
+    #[inline]
+    pub fn bytes<'b>(self, digits: &'b mut itoa::Buffer) -> &'b [u8]
+    where
+        's: 'b,
+    {
+        match self {
+            Member::Bytes(bytes) => bytes,
+            Member::Int(number) => digits.format(number).as_bytes(),
+        }
+    }
+
+    /// The member's bytes. Allocates for an integer.
+    #[inline]
+    pub fn to_bytes(self) -> Cow<'s, [u8]> {
+        match self {
+            Member::Bytes(bytes) => Cow::Borrowed(bytes),
+            Member::Int(number) => Cow::Owned(number.to_string().into_bytes()),
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Sets.
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::net::resp::parse_int;
+use crate::rt::discard;
+
+use super::encoding::EncodingLimits;
+use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::members::{Members, scan_step};
+use super::packed::integers::{self, Width};
+use super::packed::{
+    Block, Either, Full, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, records,
+};
+use super::{Kind, Member, Text, Value};
+
+/// A set of byte strings with a deterministic order: a new member is appended, and a removal moves the last member into
+/// the gap.
+///
+/// A packed set holds integers (`packed/integers`) while all members are integers, and otherwise strings
+/// (`packed/records`).
+#[derive(Debug, Clone)]
+pub struct Set(Thin<Large>);
+
+#[derive(Debug, Clone)]
+struct Large {
+    members: Members<false>,
+    encoding: SetEncoding,
+}
+
+/// The encoding that Redis would use. It only ever changes to a later variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SetEncoding {
+    Intset,
+    Listpack,
+    Hashtable,
+}
+
+impl SetEncoding {
+    fn of(byte: u8) -> Option<SetEncoding> {
+        match byte {
+            0 => Some(SetEncoding::Intset),
+            1 => Some(SetEncoding::Listpack),
+            2 => Some(SetEncoding::Hashtable),
+            _ => None,
+        }
+    }
+}
+
+/// The bits of a block's flags that hold its [`SetEncoding`]. The upper bits hold the integer width, or 0 for strings.
+const ENCODING_MASK: u8 = 3;
+const WIDTH_SHIFT: u32 = 4;
+
+#[inline]
+fn width(block: &Block) -> Option<Width> {
+    match block.flags() >> WIDTH_SHIFT {
+        1 => Some(Width::One),
+        2 => Some(Width::Two),
+        4 => Some(Width::Four),
+        8 => Some(Width::Eight),
+        _ => None,
+    }
+}
+
+#[inline]
+fn set_width(block: &mut Block, width: Option<Width>) {
+    let width = width.map_or(0, |width| width as u8);
+    block.set_flags(block.flags() & ENCODING_MASK | width << WIDTH_SHIFT);
+}
+
+impl Default for Set {
+    fn default() -> Self {
+        Set::new(SetEncoding::Intset)
+    }
+}
+
+impl Set {
+    fn new(encoding: SetEncoding) -> Self {
+        let mut block = Block::new(encoding as u8);
+        set_width(&mut block, Some(Width::One));
+        Set(Thin::packed(block))
+    }
+
+    /// An empty set whose encoding is chosen, as in Redis, from the expected `count` and the `first` member.
+    pub fn with_size_hint(count: usize, first: &[u8], limits: &EncodingLimits) -> Self {
+        Set::new(match count {
+            _ if count <= limits.set_numbers && parse_int(first).is_some() => SetEncoding::Intset,
+            _ if count <= limits.set_members => SetEncoding::Listpack,
+            _ => SetEncoding::Hashtable,
+        })
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.count(),
+            View::Large(large) => large.members.len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// O(1).
+    #[inline]
+    pub fn contains(&self, member: &[u8]) -> bool {
+        match self.0.view() {
+            View::Packed(block) => match width(block) {
+                Some(width) => parse_int(member)
+                    .is_some_and(|number| integers::find(block, width, number).is_some()),
+                None => records::find::<false>(block, member).is_some(),
+            },
+            View::Large(large) => large.members.get(member).is_some(),
+        }
+    }
+
+    /// Like `contains`, for a member borrowed from another set. O(1).
+    #[inline]
+    pub fn contains_member(&self, member: Member<'_>) -> bool {
+        if let (Member::Int(number), View::Packed(block)) = (member, self.0.view())
+            && let Some(width) = width(block)
+        {
+            return integers::find(block, width, number).is_some();
+        }
+        self.contains(member.bytes(&mut itoa::Buffer::new()))
+    }
+
+    /// Adds a member. Returns whether it is new. O(1).
+    #[inline]
+    pub fn insert(&mut self, member: &[u8], limits: &EncodingLimits) -> bool {
+        let is_new = match self.0.view_mut() {
+            ViewMut::Packed(block) => insert_packed(block, member),
+            ViewMut::Large(large) => Ok(large.members.insert(member, b"")),
+        };
+        let is_new = is_new.unwrap_or_else(|Full| self.enlarge(member));
+        if is_new && self.reported_encoding() != SetEncoding::Hashtable {
+            self.update_encoding(member, limits);
+        }
+        is_new
+    }
+
+    /// Removes a member. Returns whether it existed. O(1).
+    #[inline]
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => match width(block) {
+                Some(width) => {
+                    let number = parse_int(member);
+                    let index = number.and_then(|number| integers::find(block, width, number));
+                    if let Some(index) = index {
+                        integers::remove_at(block, width, index);
+                    }
+                    index.is_some()
+                }
+                None => records::remove::<false>(block, member),
+            },
+            ViewMut::Large(large) => {
+                let removed = large.members.remove(member).is_some();
+                self.repack();
+                removed
+            }
+        }
+    }
+
+    /// Takes the member at `index` out; the last one takes its index. O(1).
+    #[inline]
+    pub fn remove_at(&mut self, index: usize) -> Option<Text> {
+        let member = match self.at(index)? {
+            Member::Bytes(bytes) => Text::key(bytes),
+            Member::Int(number) => Text::int(number),
+        };
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => match width(block) {
+                Some(width) => integers::remove_at(block, width, index),
+                None => records::remove_at::<false>(block, index),
+            },
+            ViewMut::Large(large) => {
+                large.members.remove_at(index);
+                self.repack();
+            }
+        }
+        Some(member)
+    }
+
+    /// The member at `index`. O(1).
+    #[inline]
+    pub fn at(&self, index: usize) -> Option<Member<'_>> {
+        match self.0.view() {
+            View::Packed(block) => match width(block) {
+                Some(width) => integers::at(block, width, index).map(Member::Int),
+                None => records::at::<false>(block, index).map(|(name, _)| Member::Bytes(name)),
+            },
+            View::Large(large) => {
+                let record = large.members.at(index);
+                record.map(|record| Member::Bytes(record.name()))
+            }
+        }
+    }
+
+    /// All members in order.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
+        match self.0.view() {
+            View::Packed(block) => Either::Packed(members(block)),
+            View::Large(large) => {
+                let records = large.members.iter();
+                Either::Large(records.map(|record| Member::Bytes(record.name())))
+            }
+        }
+    }
+
+    /// One step of a scan: the next cursor (0 at the end) and the members visited.
+    pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = Member<'_>>) {
+        let count = match self.reported_encoding() {
+            SetEncoding::Hashtable => count,
+            _ => self.len(),
+        };
+        let (next, indexes) = scan_step(self.len(), cursor, count);
+        (next, indexes.filter_map(|index| self.at(index)))
+    }
+
+    #[inline]
+    fn reported_encoding(&self) -> SetEncoding {
+        match self.0.view() {
+            View::Packed(block) => {
+                SetEncoding::of(block.flags() & ENCODING_MASK).unwrap_or(SetEncoding::Hashtable)
+            }
+            View::Large(large) => large.encoding,
+        }
+    }
+
+    fn set_encoding(&mut self, encoding: SetEncoding) {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => {
+                block.set_flags(block.flags() & !ENCODING_MASK | encoding as u8)
+            }
+            ViewMut::Large(large) => large.encoding = encoding,
+        }
+    }
+
+    pub(super) fn encoding(&self) -> &'static str {
+        match self.reported_encoding() {
+            SetEncoding::Intset => "intset",
+            SetEncoding::Listpack => "listpack",
+            SetEncoding::Hashtable => "hashtable",
+        }
+    }
+
+    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+        out.push(self.reported_encoding() as u8);
+        put_count(self.len(), out);
+        let mut digits = itoa::Buffer::new();
+        for member in self.iter() {
+            put_field(member.bytes(&mut digits), out);
+        }
+    }
+
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Set, ImageError> {
+        let encoding =
+            SetEncoding::of(reader.byte()?).ok_or(ImageError("unknown naming of a set"))?;
+        let mut set = Set::default();
+        for _ in 0..reader.u32()? {
+            set.insert(reader.field()?, &EncodingLimits::NONE);
+        }
+        set.set_encoding(encoding);
+        Ok(set)
+    }
+
+    #[inline]
+    fn update_encoding(&mut self, added: &[u8], limits: &EncodingLimits) {
+        let (encoding, len) = (self.reported_encoding(), self.len());
+        let next = if encoding == SetEncoding::Intset && parse_int(added).is_some() {
+            match len > limits.set_numbers {
+                true => SetEncoding::Hashtable,
+                false => SetEncoding::Intset,
+            }
+        } else if len > limits.set_members || added.len() > limits.set_bytes {
+            SetEncoding::Hashtable
+        } else {
+            SetEncoding::Listpack
+        };
+        if next != encoding {
+            self.set_encoding(next);
+        }
+    }
+
+    /// Converts to the large form and adds a member. Returns whether it is new.
+    #[cold]
+    fn enlarge(&mut self, member: &[u8]) -> bool {
+        let encoding = self.reported_encoding();
+        let (mut members, mut digits) = (Members::new(), itoa::Buffer::new());
+        for member in self.iter() {
+            members.insert(member.bytes(&mut digits), b"");
+        }
+        let is_new = members.insert(member, b"");
+        self.0 = Thin::large(Large { members, encoding });
+        is_new
+    }
+
+    /// Converts back to the packed form if the remaining members fit.
+    #[inline]
+    fn repack(&mut self) {
+        if may_repack(self.len()) {
+            self.repack_now();
+        }
+    }
+
+    #[cold]
+    fn repack_now(&mut self) {
+        let mut set = Set::new(self.reported_encoding());
+        let mut digits = itoa::Buffer::new();
+        for member in self.iter() {
+            let ViewMut::Packed(block) = set.0.view_mut() else {
+                return;
+            };
+            let added = insert_packed(block, member.bytes(&mut digits));
+            if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
+                return;
+            }
+        }
+        *self = set;
+    }
+}
+
+/// The members of a packed set.
+fn members(block: &Block) -> impl ExactSizeIterator<Item = Member<'_>> + Clone {
+    match width(block) {
+        Some(width) => {
+            let number = move |index| integers::at(block, width, index).unwrap_or_default();
+            Either::Packed((0..block.count()).map(move |index| Member::Int(number(index))))
+        }
+        None => Either::Large(records::iter::<false>(block).map(|(name, _)| Member::Bytes(name))),
+    }
+}
+
+/// Adds a member to a packed set, converting integers to strings if necessary. Returns whether it is new.
+#[inline]
+fn insert_packed(block: &mut Block, member: &[u8]) -> Result<bool, Full> {
+    if let Some(width) = width(block) {
+        if let Some(number) = parse_int(member) {
+            if integers::find(block, width, number).is_some() {
+                return Ok(false);
+            }
+            let wider = integers::push(block, width, number)?;
+            if wider != width {
+                set_width(block, Some(wider));
+            }
+            return Ok(true);
+        }
+        convert_to_strings(block, width)?;
+    }
+    records::insert::<false>(block, member, b"")
+}
+
+fn convert_to_strings(block: &mut Block, width: Width) -> Result<(), Full> {
+    let mut names = Block::new(block.flags());
+    let mut digits = itoa::Buffer::new();
+    for number in (0..block.count()).filter_map(|index| integers::at(block, width, index)) {
+        records::push::<false>(
+            &mut names,
+            digits.format(number).as_bytes(),
+            b"",
+            records::NO_TAIL,
+        )?;
+    }
+    set_width(&mut names, None);
+    *block = names;
+    Ok(())
+}
+
+impl Drop for Large {
+    /// Frees a set with many members on another thread.
+    fn drop(&mut self) {
+        if self.members.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::replace(&mut self.members, Members::new()));
+        }
+    }
+}
+
+impl Kind for Set {
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
+    }
+
+    fn into_value(self) -> Value {
+        Value::Set(self)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.heap_bytes(),
+            View::Large(large) => Thin::<Large>::LARGE_BYTES + large.members.heap_bytes(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(members: &[&str], limits: &EncodingLimits) -> Set {
+        let mut set = Set::default();
+        for member in members {
+            set.insert(member.as_bytes(), limits);
+        }
+        set
+    }
+
+    #[test]
+    fn encodings_match_redis() {
+        let limits = EncodingLimits::default();
+        let numbers: Vec<String> = (0..513).map(|number| number.to_string()).collect();
+        let numbers: Vec<&str> = numbers.iter().map(String::as_str).collect();
+        assert_eq!(filled(&numbers[..512], &limits).encoding(), "intset");
+        assert_eq!(filled(&numbers, &limits).encoding(), "hashtable");
+        assert_eq!(filled(&["1", "a"], &limits).encoding(), "listpack");
+        let long = "x".repeat(65);
+        assert_eq!(filled(&["1", "a", &long], &limits).encoding(), "hashtable");
+    }
+
+    #[test]
+    fn initial_set_encoding_follows_the_size_hint() {
+        let limits = EncodingLimits {
+            set_numbers: 2,
+            set_members: 3,
+            ..EncodingLimits::default()
+        };
+        for (count, first, expected) in [
+            (2, "1", "intset"),
+            (3, "1", "listpack"),
+            (4, "1", "hashtable"),
+            (2, "a", "listpack"),
+        ] {
+            let set = Set::with_size_hint(count, first.as_bytes(), &limits);
+            assert_eq!(set.encoding(), expected, "{count} {first}");
+        }
+    }
+
+    #[test]
+    fn image_keeps_the_order() {
+        let mut set = Set::default();
+        for number in 0..300 {
+            let member = format!("member {number}");
+            set.insert(member.as_bytes(), &EncodingLimits::default());
+        }
+        for number in (0..300).step_by(7) {
+            assert!(set.remove(format!("member {number}").as_bytes()));
+        }
+        let mut image = Vec::new();
+        set.write_image(&mut image);
+        let restored = Set::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(set.iter().eq(restored.iter()));
+        assert_eq!(restored.encoding(), set.encoding());
+        assert!(
+            (0..image.len())
+                .all(|cut| { Set::read_image(&mut ImageReader::new(&image[..cut])).is_err() })
+        );
+    }
+}

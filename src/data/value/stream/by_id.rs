@@ -1,0 +1,318 @@
+//! Records sorted by id, stored in a deque of pages.
+//!
+//! Ids are mostly inserted and removed in order, so all pages but the first and last are full. Otherwise, small
+//! neighbouring pages are merged.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
+
+use super::StreamId;
+
+/// Records per page, which bounds the work of an insertion or removal.
+const PAGE_RECORDS_MAX: usize = 128;
+
+/// An item keyed by a stream id.
+pub trait Record: Copy + Send + 'static {
+    fn id(&self) -> StreamId;
+
+    /// The time of the last update, in Unix ms; 0 if the type does not track it.
+    #[inline]
+    fn since_ms(&self) -> u64 {
+        0
+    }
+}
+
+impl Record for StreamId {
+    #[inline]
+    fn id(&self) -> StreamId {
+        *self
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Page<R> {
+    records: Vec<R>,
+    /// A lower bound on the records' `since_ms`. Exact after [`ById::oldest`] has visited the page.
+    since_ms: u64,
+}
+
+impl<R: Record> Page<R> {
+    fn refresh_since_ms(&mut self) {
+        let since = self.records.iter().map(R::since_ms);
+        self.since_ms = since.min().unwrap_or(u64::MAX);
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct ById<R: Record> {
+    /// No page is empty.
+    pages: VecDeque<Page<R>>,
+    len: usize,
+    /// The total capacity of the pages, in records.
+    capacity: usize,
+}
+
+impl<R: Record> Default for ById<R> {
+    fn default() -> Self {
+        ById {
+            pages: VecDeque::new(),
+            len: 0,
+            capacity: 0,
+        }
+    }
+}
+
+impl<R: Record> ById<R> {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn first(&self) -> Option<R> {
+        self.pages.front()?.records.first().copied()
+    }
+
+    pub fn last(&self) -> Option<R> {
+        self.pages.back()?.records.last().copied()
+    }
+
+    /// O(log n).
+    pub fn get(&self, id: StreamId) -> Option<R> {
+        let (at, index) = self.find(id).ok()?;
+        Some(self.pages[at].records[index])
+    }
+
+    /// Inserts or replaces a record. O(log n + page size).
+    pub fn insert(&mut self, record: R) {
+        let (mut at, mut index) = match self.find(record.id()) {
+            Ok((at, index)) => {
+                let page = &mut self.pages[at];
+                page.records[index] = record;
+                page.since_ms = page.since_ms.min(record.since_ms());
+                return;
+            }
+            Err(index) => index,
+        };
+        if self.pages.is_empty() {
+            self.pages.push_back(Page {
+                records: Vec::new(),
+                since_ms: u64::MAX,
+            });
+        }
+        if self.pages[at].records.len() == PAGE_RECORDS_MAX {
+            let is_newest = at + 1 == self.pages.len() && index == PAGE_RECORDS_MAX;
+            let split_at = if is_newest {
+                PAGE_RECORDS_MAX
+            } else {
+                PAGE_RECORDS_MAX / 2
+            };
+            let page = &mut self.pages[at];
+            let rest = Page {
+                records: page.records.split_off(split_at),
+                since_ms: if is_newest { u64::MAX } else { page.since_ms },
+            };
+            self.capacity += rest.records.capacity();
+            self.pages.insert(at + 1, rest);
+            if index >= split_at {
+                (at, index) = (at + 1, index - split_at);
+            }
+        }
+        self.change(at, |records| records.insert(index, record));
+        let since_ms = &mut self.pages[at].since_ms;
+        *since_ms = record.since_ms().min(*since_ms);
+        self.len += 1;
+    }
+
+    /// O(log n + page size).
+    pub fn remove(&mut self, id: StreamId) -> Option<R> {
+        let (at, index) = self.find(id).ok()?;
+        let records = &mut self.pages[at].records;
+        let record = records.remove(index);
+        self.len -= 1;
+        match records.len() {
+            0 => {
+                self.capacity -= records.capacity();
+                self.pages.remove(at);
+            }
+            len if len < PAGE_RECORDS_MAX / 4 => self.join(at),
+            _ => {}
+        }
+        if self.pages.len() < self.pages.capacity() / 4 {
+            self.pages.shrink_to(2 * self.pages.len());
+        }
+        Some(record)
+    }
+
+    /// All records, in id order.
+    pub fn iter(&self) -> impl Iterator<Item = R> {
+        let records = self.pages.iter().flat_map(|page| &page.records);
+        records.copied()
+    }
+
+    /// The records from `id` on. O(log n) to the first.
+    pub fn from(&self, id: StreamId) -> impl Iterator<Item = R> {
+        let (at, index) = self.find(id).unwrap_or_else(|index| index);
+        let first = self.pages.get(at);
+        let first = first.map_or(&[][..], |page| &page.records[index..]);
+        let others = self.pages.iter().skip(at + 1);
+        let others = others.flat_map(|page| &page.records);
+        first.iter().chain(others).copied()
+    }
+
+    /// A lower bound on all records' `since_ms`, or `None` if empty. O(pages).
+    pub fn since_ms(&self) -> Option<u64> {
+        self.pages.iter().map(|page| page.since_ms).min()
+    }
+
+    /// Returns up to `limit` records last updated at or before `until_ms`, oldest first. O(pages + records of the
+    /// candidate pages).
+    pub fn oldest(&mut self, until_ms: u64, limit: usize) -> Vec<R> {
+        // A min-heap of records and of pages not yet expanded.
+        let mut next = BinaryHeap::new();
+        for (at, page) in self.pages.iter().enumerate() {
+            if page.since_ms <= until_ms {
+                next.push(Reverse((page.since_ms, StreamId::MIN, at, None)));
+            }
+        }
+        let mut found = Vec::new();
+        while found.len() < limit
+            && let Some(Reverse((_, _, at, index))) = next.pop()
+        {
+            if let Some(index) = index {
+                found.push(self.pages[at].records[index]);
+                continue;
+            }
+            let page = &mut self.pages[at];
+            page.refresh_since_ms();
+            for (index, record) in page.records.iter().enumerate() {
+                if record.since_ms() <= until_ms {
+                    next.push(Reverse((record.since_ms(), record.id(), at, Some(index))));
+                }
+            }
+        }
+        found
+    }
+
+    /// Bytes on the heap. O(1).
+    pub fn heap_bytes(&self) -> usize {
+        self.capacity * size_of::<R>() + self.pages.capacity() * size_of::<Page<R>>()
+    }
+
+    /// The page and index of a record, or its insertion point.
+    fn find(&self, id: StreamId) -> Result<(usize, usize), (usize, usize)> {
+        let after = self
+            .pages
+            .partition_point(|page| page.records[0].id() <= id);
+        let at = after.saturating_sub(1);
+        let records = self.pages.get(at).map_or(&[][..], |page| &page.records);
+        let index = records.binary_search_by_key(&id, R::id);
+        index.map(|index| (at, index)).map_err(|index| (at, index))
+    }
+
+    /// Merges a small page with a neighbour if together they fill at most half a page.
+    fn join(&mut self, at: usize) {
+        let is_small = |first: usize| {
+            let both = self.pages.get(first).zip(self.pages.get(first + 1));
+            both.is_some_and(|(one, other)| {
+                one.records.len() + other.records.len() <= PAGE_RECORDS_MAX / 2
+            })
+        };
+        let first = [Some(at), at.checked_sub(1)];
+        let Some(first) = first.into_iter().flatten().find(|first| is_small(*first)) else {
+            return;
+        };
+        if let Some(other) = self.pages.remove(first + 1) {
+            self.capacity -= other.records.capacity();
+            self.change(first, |records| records.extend(other.records));
+            let since_ms = &mut self.pages[first].since_ms;
+            *since_ms = other.since_ms.min(*since_ms);
+        }
+    }
+
+    /// Applies `change` to a page and updates the capacity.
+    fn change(&mut self, at: usize, change: impl FnOnce(&mut Vec<R>)) {
+        let records = &mut self.pages[at].records;
+        self.capacity -= records.capacity();
+        change(records);
+        self.capacity += records.capacity();
+    }
+}
+
+impl<R: Record> Drop for ById<R> {
+    /// Frees a large collection on another thread.
+    fn drop(&mut self) {
+        if self.pages.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.pages));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn id(number: u64) -> StreamId {
+        StreamId {
+            ms: number / 7,
+            seq: number % 7,
+        }
+    }
+
+    #[test]
+    fn matches_an_ordered_set_model() {
+        let mut state = 1u64;
+        let mut draw = |bound: u64| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % bound
+        };
+        for round in 0..6 {
+            let (mut set, mut expected) = (ById::default(), BTreeSet::new());
+            let span = [50, 1000, 20_000][round % 3];
+            for step in 0..20_000 {
+                // It grows, shrinks and grows again.
+                let is_growing = step / 5000 % 2 == 0;
+                let number = id(draw(span));
+                if draw(10) < if is_growing { 8 } else { 1 } {
+                    set.insert(number);
+                    expected.insert(number);
+                } else {
+                    let number = expected.range(number..).next().copied().unwrap_or(number);
+                    assert_eq!(set.remove(number).is_some(), expected.remove(&number));
+                }
+                assert_eq!(set.len(), expected.len());
+                if step % 500 == 0 {
+                    assert!(set.iter().eq(expected.iter().copied()));
+                    let from = id(draw(span));
+                    assert!(set.from(from).eq(expected.range(from..).copied()));
+                    assert_eq!(set.get(from).is_some(), expected.contains(&from));
+                    assert_eq!(set.last(), expected.last().copied());
+                    let capacity = set.pages.iter().map(|page| page.records.capacity());
+                    let capacity: usize = capacity.sum();
+                    assert_eq!(set.capacity, capacity);
+                    assert!(set.pages.iter().all(|page| !page.records.is_empty()));
+                    assert!(
+                        set.capacity <= 8 * set.len() + 2 * PAGE_RECORDS_MAX,
+                        "{}",
+                        set.len()
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn ascending_inserts_fill_the_pages() {
+        let mut set = ById::default();
+        (0..100_000).for_each(|number| set.insert(id(number)));
+        assert!(set.heap_bytes() < 100_000 * 17);
+        (0..99_000).for_each(|number| assert!(set.remove(id(number)).is_some()));
+        assert!(set.heap_bytes() < 1000 * 20, "{}", set.heap_bytes());
+    }
+}

@@ -1,0 +1,211 @@
+//! A stream's consumer group operations: delivering and claiming entries.
+
+use std::ops::Range;
+
+use super::group::{Group, Pending};
+use super::{Idempotency, Stream, StreamId};
+
+/// Candidates examined per entry to claim, since some may have been deleted.
+const CANDIDATES_PER_CLAIM: usize = 10;
+
+/// Which behaviour of consumer groups applies: a log entry replays by the rules that it was written under.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamRules {
+    /// Cluster version 1: lag as in Redis 7.2, and delivery counts of 32 bits.
+    V1,
+    /// From cluster version 2 on: both as in Redis 8.8.
+    V2,
+}
+
+impl StreamRules {
+    /// Clamps a delivery count to the maximum.
+    pub fn capped(self, deliveries: u64) -> u64 {
+        deliveries.min(match self {
+            StreamRules::V1 => u32::MAX.into(),
+            StreamRules::V2 => i64::MAX as u64,
+        })
+    }
+}
+
+/// The parameters of a claim.
+#[derive(Debug, Clone, Copy)]
+pub struct Claim<'c> {
+    pub group: &'c [u8],
+    pub consumer: &'c [u8],
+    pub now_ms: u64,
+    /// Entries idle for less than this are not claimed.
+    pub idle_ms_min: u64,
+    /// The delivery time to set.
+    pub delivered_ms: u64,
+    /// The delivery count to set; `None` continues the previous count.
+    pub deliveries: Option<u64>,
+    /// Whether the claim increments the delivery count.
+    pub counts_delivery: bool,
+    /// Whether to claim entries that are not pending (`FORCE`).
+    pub force: bool,
+    pub rules: StreamRules,
+}
+
+/// The result of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claimed {
+    /// The entry now belongs to the consumer.
+    Yes,
+    /// The entry is not pending, or not idle for long enough.
+    No,
+    /// The entry had been deleted, so its pending record was removed.
+    Deleted,
+}
+
+impl Stream {
+    /// Names and groups in the order of the names.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
+        self.groups.iter().map(|(name, group)| (&**name, group))
+    }
+
+    pub fn group(&self, name: &[u8]) -> Option<&Group> {
+        self.groups.get(name)
+    }
+
+    /// Adds or replaces a group.
+    pub fn put_group(&mut self, name: &[u8], group: Group) {
+        self.remove_group(name);
+        self.group_bytes += bytes(name, &group);
+        self.groups.insert(name.into(), group);
+    }
+
+    /// Returns whether the group existed.
+    pub fn remove_group(&mut self, name: &[u8]) -> bool {
+        let group = self.groups.remove(name);
+        self.group_bytes -= group.as_ref().map_or(0, |group| bytes(name, group));
+        group.is_some()
+    }
+
+    /// Applies `change` to a group, if it exists.
+    pub fn change_group<R>(
+        &mut self,
+        name: &[u8],
+        change: impl FnOnce(&mut Group) -> R,
+    ) -> Option<R> {
+        let group = self.groups.get_mut(name)?;
+        self.group_bytes -= bytes(name, group);
+        let result = change(group);
+        self.group_bytes += bytes(name, group);
+        Some(result)
+    }
+
+    /// Delivers up to `limit` new entries to a consumer. They become pending if `needs_ack`. Returns the first and last
+    /// id.
+    pub fn deliver(
+        &mut self,
+        group: &[u8],
+        consumer: &[u8],
+        limit: usize,
+        needs_ack: bool,
+        now_ms: u64,
+        rules: StreamRules,
+    ) -> Option<(StreamId, StreamId)> {
+        let reader = self.groups.get(group)?;
+        let entries = self.range(reader.last_id.next()?, StreamId::MAX);
+        let ids: Vec<StreamId> = entries.take(limit).map(|entry| entry.id).collect();
+        let (first, last) = (*ids.first()?, *ids.last()?);
+        let entries_read = self.read_after(reader, &ids, rules);
+        self.change_group(group, |group| {
+            (group.last_id, group.entries_read) = (last, entries_read);
+            for id in ids.into_iter().filter(|_| needs_ack) {
+                group.assign(consumer, id, now_ms, 1, now_ms);
+            }
+        });
+        Some((first, last))
+    }
+
+    /// Gives an entry to the consumer that claims it.
+    pub fn claim(&mut self, id: StreamId, claim: &Claim<'_>) -> Claimed {
+        let exists = self.contains(id);
+        let claimed = self.change_group(claim.group, |group| {
+            let pending = group.pending_at(id);
+            if !exists {
+                return match group.acknowledge(id) {
+                    true => Claimed::Deleted,
+                    false => Claimed::No,
+                };
+            }
+            let is_skipped = pending.map_or(!claim.force, |pending| {
+                !pending.is_idle_for(claim.idle_ms_min, claim.now_ms)
+            });
+            if is_skipped {
+                return Claimed::No;
+            }
+            let before = pending.map_or(1, |pending| pending.deliveries);
+            let counted = before.saturating_add(u64::from(claim.counts_delivery));
+            let deliveries = claim.rules.capped(claim.deliveries.unwrap_or(counted));
+            group.assign(
+                claim.consumer,
+                id,
+                claim.delivered_ms,
+                deliveries,
+                claim.now_ms,
+            );
+            Claimed::Yes
+        });
+        claimed.unwrap_or(Claimed::No)
+    }
+
+    /// Claims up to `limit` sufficiently idle entries, oldest first. Returns their previous pending records.
+    pub fn claim_oldest(&mut self, claim: &Claim<'_>, limit: usize) -> Vec<Pending> {
+        let Some(until_ms) = claim.now_ms.checked_sub(claim.idle_ms_min) else {
+            return Vec::new();
+        };
+        let candidates = limit.saturating_mul(CANDIDATES_PER_CLAIM);
+        let oldest = self.change_group(claim.group, |group| {
+            group.oldest_pending(until_ms, candidates)
+        });
+        let oldest = oldest.into_iter().flatten();
+        let claimed = oldest.filter(|pending| self.claim(pending.id, claim) == Claimed::Yes);
+        claimed.take(limit).collect()
+    }
+
+    /// Whether any group has yet to read or acknowledge `id`, whether or not the entry exists.
+    pub fn is_unacknowledged(&self, id: StreamId) -> bool {
+        let awaits = |group: &Group| group.last_id < id || group.pending_at(id).is_some();
+        self.groups.values().any(awaits)
+    }
+
+    /// Removes `id` from the pending entries of every group.
+    pub fn remove_references(&mut self, id: StreamId) {
+        for (name, group) in &mut self.groups {
+            self.group_bytes -= bytes(name, group);
+            group.acknowledge(id);
+            self.group_bytes += bytes(name, group);
+        }
+    }
+
+    /// The number of parts that replica comparison can sample separately: groups, consumers, pending entries and
+    /// producers' messages.
+    pub(in crate::data::value) fn group_parts(&self) -> usize {
+        let messages = self.idempotency().map_or(0, Idempotency::parts);
+        self.groups.values().map(Group::parts).sum::<usize>() + messages
+    }
+
+    /// Appends a range of those parts.
+    pub(in crate::data::value) fn write_group_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
+        let mut start = 0;
+        for (name, group) in &self.groups {
+            let end = start + group.parts();
+            let within = parts.start.clamp(start, end) - start..parts.end.clamp(start, end) - start;
+            if !within.is_empty() {
+                out.extend_from_slice(name);
+                group.write_parts(within, out);
+            }
+            start = end;
+        }
+        if let Some(idempotency) = self.idempotency().filter(|_| parts.end > start) {
+            idempotency.write_parts(parts.start.saturating_sub(start)..parts.end - start, out);
+        }
+    }
+}
+
+/// Bytes that a group takes with its name.
+fn bytes(name: &[u8], group: &Group) -> usize {
+    name.len() + size_of::<(Box<[u8]>, Group)>() + group.heap_bytes()
+}

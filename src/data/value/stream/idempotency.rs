@@ -1,0 +1,245 @@
+//! Tracks recent messages of idempotent producers (`XADD .. IDMP`) to detect duplicates.
+//!
+//! A producer tags each message with an idempotent id (iid). The stream maps it to the resulting entry id, even after
+//! that entry is deleted.
+//!
+//! Invariants
+//! - A producer's messages are dropped in arrival order: when they exceed the window's size, or when the time in the
+//!   entry id is older than the window's duration.
+//! - No clock is read here. Expired messages stay in memory until a write passes its log time to
+//!   [`Idempotency::expire`], and reads leave them out.
+//! - Every producer has at least one message and a non-empty name.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::data::value::encoding::IdempotencyWindow;
+use crate::data::value::field::{ImageError, ImageReader, put_count, put_field};
+
+use super::StreamId;
+
+/// The estimated overhead, excluding names, of a message and of a producer with its first B-tree node.
+const MESSAGE_BYTES: usize = 112;
+const PRODUCER_BYTES: usize = 560;
+
+#[derive(Debug, Clone, Default)]
+struct Producer {
+    /// Iids with their entries, the oldest first.
+    queue: VecDeque<(Arc<[u8]>, StreamId)>,
+    by_iid: BTreeMap<Arc<[u8]>, StreamId>,
+}
+
+/// A stream's deduplication state for idempotent producers.
+#[derive(Debug, Clone)]
+pub struct Idempotency {
+    window: IdempotencyWindow,
+    /// Messages that were ever recorded, and duplicates that were ever detected.
+    pub added: u64,
+    pub duplicates: u64,
+    producers: BTreeMap<Arc<[u8]>, Producer>,
+    /// Each producer by the time of its oldest message.
+    by_age: BTreeSet<(u64, Arc<[u8]>)>,
+    messages: usize,
+    /// Bytes of all producers' names and iids.
+    name_bytes: usize,
+}
+
+impl Idempotency {
+    pub fn new(window: IdempotencyWindow) -> Idempotency {
+        Idempotency {
+            window,
+            added: 0,
+            duplicates: 0,
+            producers: BTreeMap::new(),
+            by_age: BTreeSet::new(),
+            messages: 0,
+            name_bytes: 0,
+        }
+    }
+
+    pub fn window(&self) -> IdempotencyWindow {
+        self.window
+    }
+
+    /// Whether this is the default state, which need not be stored.
+    pub fn is_default(&self) -> bool {
+        let is_unused = self.messages == 0 && self.added == 0 && self.duplicates == 0;
+        is_unused && self.window == IdempotencyWindow::DEFAULT
+    }
+
+    /// Sets the window. A change drops all messages, as in Redis.
+    pub fn set_window(&mut self, window: IdempotencyWindow) {
+        if window != self.window {
+            *self = Idempotency {
+                added: self.added,
+                duplicates: self.duplicates,
+                ..Idempotency::new(window)
+            };
+        }
+    }
+
+    /// The entry id of a message, unless it has expired by `now_ms`. O(log n + expired messages of the producer).
+    pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+        let producer = self.producers.get(producer)?;
+        let id = *producer.by_iid.get(iid)?;
+        let mut expired = self.expired_of(producer, now_ms);
+        (!expired.any(|other| other == iid)).then_some(id)
+    }
+
+    /// The numbers of producers and messages tracked at `now_ms`. O(expired messages).
+    pub fn tracked(&self, now_ms: u64) -> (usize, usize) {
+        let (mut producers, mut messages) = (self.producers.len(), self.messages);
+        let oldest = self.by_age.iter();
+        for (_, name) in oldest.take_while(|(ms, _)| self.window.has_expired(*ms, now_ms)) {
+            let producer = &self.producers[name];
+            let expired = self.expired_of(producer, now_ms).count();
+            producers -= usize::from(expired == producer.queue.len());
+            messages -= expired;
+        }
+        (producers, messages)
+    }
+
+    /// Records a message as the producer's newest, even if its iid is already known. O(log n).
+    ///
+    /// # Panics
+    /// The producer's name is empty. Callers must check that.
+    pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
+        assert!(!producer.is_empty(), "a producer has a name");
+        let (name, mut producer) = self.take(producer);
+        let iid: Arc<[u8]> = iid.into();
+        if producer.by_iid.insert(iid.clone(), id).is_some() {
+            producer.queue.retain(|(other, _)| *other != iid);
+        } else {
+            self.messages += 1;
+            self.name_bytes += iid.len();
+        }
+        producer.queue.push_back((iid, id));
+        if producer.queue.len() > self.window.messages_max as usize {
+            self.drop_oldest(&mut producer);
+        }
+        self.put(name, producer);
+        self.added = self.added.saturating_add(1);
+    }
+
+    /// Frees the messages that have expired by `now_ms`. O(log n) for each.
+    pub fn expire(&mut self, now_ms: u64) {
+        while let Some((ms, name)) = self.by_age.first()
+            && self.window.has_expired(*ms, now_ms)
+        {
+            let (name, mut producer) = self.take(&name.clone());
+            for _ in 0..self.expired_of(&producer, now_ms).count() {
+                self.drop_oldest(&mut producer);
+            }
+            self.put(name, producer);
+        }
+    }
+
+    /// Each producer with its messages, the oldest first. Expired ones that are not yet freed are included.
+    pub fn producers(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&[u8], impl ExactSizeIterator<Item = (&[u8], StreamId)>)>
+    {
+        self.producers.iter().map(|(name, producer)| {
+            let messages = producer.queue.iter();
+            (&**name, messages.map(|(iid, id)| (&**iid, *id)))
+        })
+    }
+
+    fn expired_of<'p>(
+        &self,
+        producer: &'p Producer,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &'p [u8]> + use<'p> {
+        let (window, messages) = (self.window, producer.queue.iter());
+        let expired = messages.take_while(move |(_, id)| window.has_expired(id.ms, now_ms));
+        expired.map(|(iid, _)| &**iid)
+    }
+
+    /// Takes a producer out for a change, or makes one.
+    fn take(&mut self, name: &[u8]) -> (Arc<[u8]>, Producer) {
+        let Some((name, producer)) = self.producers.remove_entry(name) else {
+            return (name.into(), Producer::default());
+        };
+        if let Some((_, oldest)) = producer.queue.front() {
+            self.by_age.remove(&(oldest.ms, name.clone()));
+        }
+        self.name_bytes -= name.len();
+        (name, producer)
+    }
+
+    /// Puts a producer back, unless it has no messages left.
+    fn put(&mut self, name: Arc<[u8]>, producer: Producer) {
+        if let Some((_, oldest)) = producer.queue.front() {
+            self.name_bytes += name.len();
+            self.by_age.insert((oldest.ms, name.clone()));
+            self.producers.insert(name, producer);
+        }
+    }
+
+    fn drop_oldest(&mut self, producer: &mut Producer) {
+        if let Some((iid, _)) = producer.queue.pop_front() {
+            producer.by_iid.remove(&iid);
+            self.messages -= 1;
+            self.name_bytes -= iid.len();
+        }
+    }
+
+    /// Bytes on the heap, estimated. O(1).
+    pub(super) fn heap_bytes(&self) -> usize {
+        size_of::<Idempotency>()
+            + self.producers.len() * PRODUCER_BYTES
+            + self.messages * MESSAGE_BYTES
+            + self.name_bytes
+    }
+
+    /// The number of parts in the image: a header and each message.
+    pub(super) fn parts(&self) -> usize {
+        1 + self.messages
+    }
+
+    /// Appends a range of the image's parts.
+    pub(super) fn write_parts(&self, parts: Range<usize>, out: &mut Vec<u8>) {
+        if parts.start == 0 {
+            out.extend_from_slice(&self.window.duration_s.to_le_bytes());
+            out.extend_from_slice(&self.window.messages_max.to_le_bytes());
+            out.extend_from_slice(&self.added.to_le_bytes());
+            out.extend_from_slice(&self.duplicates.to_le_bytes());
+            put_count(self.messages, out);
+        }
+        let all = self.producers().flat_map(|(name, messages)| {
+            let names = std::iter::once(name).chain(std::iter::repeat(&[][..]));
+            names.zip(messages)
+        });
+        let wanted = all.take(parts.end.saturating_sub(1));
+        for (name, (iid, id)) in wanted.skip(parts.start.saturating_sub(1)) {
+            put_field(name, out);
+            put_field(iid, out);
+            id.write_image(out);
+        }
+    }
+
+    /// # Errors
+    /// The first message has no producer, or a producer has duplicate or too many iids.
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Idempotency, ImageError> {
+        let mut idempotency = Idempotency::new(IdempotencyWindow {
+            duration_s: reader.u32()?,
+            messages_max: reader.u32()?,
+        });
+        let counters = (reader.u64()?, reader.u64()?);
+        let (messages, mut producer) = (reader.u32()?, &[][..]);
+        for _ in 0..messages {
+            producer = match reader.field()? {
+                [] if producer.is_empty() => return Err(ImageError("message without a producer")),
+                [] => producer,
+                name => name,
+            };
+            idempotency.record(producer, reader.field()?, StreamId::read_image(reader)?);
+        }
+        if idempotency.messages != messages as usize {
+            return Err(ImageError("repeated or surplus messages of a producer"));
+        }
+        (idempotency.added, idempotency.duplicates) = counters;
+        Ok(idempotency)
+    }
+}

@@ -1,0 +1,342 @@
+//! Streams: entries ordered by strictly increasing ids.
+//!
+//! A stream is a deque of blocks, each with about a hundred entries in one allocation (`block.rs`). A lookup
+//! binary-searches the blocks and scans one. Trimming frees blocks from the front.
+//!
+//! Invariants
+//! - Every new id is above `last_id`, which is retained when its entry is deleted.
+//! - No block is empty. An empty stream stays in the keyspace, to preserve its last id.
+//! - Block boundaries are part of the value and its image, so approximate trimming removes the same blocks on every
+//!   replica.
+//!
+//! Consumer groups (`group.rs`) and idempotent producers (`idempotency.rs`) refer to entries by id, and may still refer
+//! to deleted or trimmed ones.
+
+mod block;
+mod by_id;
+mod group;
+mod groups;
+mod id;
+mod idempotency;
+mod lag;
+mod packed;
+mod trim;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
+
+use super::encoding::{EncodingLimits, IdempotencyWindow};
+use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::{Kind, Value};
+
+use block::Block;
+use packed::text_bytes;
+
+pub use block::StreamEntry;
+pub use group::{Consumer, Group, Pending};
+pub use groups::{Claim, Claimed, StreamRules};
+pub use id::StreamId;
+pub use idempotency::Idempotency;
+pub use trim::{References, Trim, TrimPlan, TrimTo};
+
+/// A stream with its consumer groups.
+#[derive(Debug, Clone, Default)]
+pub struct Stream {
+    blocks: VecDeque<Block>,
+    len: usize,
+    /// Bytes of all blocks' entries.
+    entry_bytes: usize,
+    last_id: StreamId,
+    max_deleted_id: StreamId,
+    entries_added: u64,
+    groups: BTreeMap<Box<[u8]>, Group>,
+    /// Bytes of all groups.
+    group_bytes: usize,
+    /// `None` while it has the default window and never had an idempotent producer.
+    idempotency: Option<Box<Idempotency>>,
+}
+
+impl Stream {
+    /// An empty stream with the currently configured idempotency window.
+    pub fn new(limits: &EncodingLimits) -> Stream {
+        let mut stream = Stream::default();
+        stream.set_idempotency(Idempotency::new(limits.stream_window));
+        stream
+    }
+
+    pub fn idempotency(&self) -> Option<&Idempotency> {
+        self.idempotency.as_deref()
+    }
+
+    /// Borrows the idempotency state mutably, creating it if absent.
+    pub fn idempotency_mut(&mut self) -> &mut Idempotency {
+        let default = || Box::new(Idempotency::new(IdempotencyWindow::DEFAULT));
+        self.idempotency.get_or_insert_with(default)
+    }
+
+    pub fn set_idempotency(&mut self, idempotency: Idempotency) {
+        self.idempotency = (!idempotency.is_default()).then(|| Box::new(idempotency));
+    }
+
+    /// Frees the producers' messages that have expired by this log time.
+    #[inline]
+    pub fn expire_messages(&mut self, now_ms: u64) {
+        if let Some(idempotency) = &mut self.idempotency {
+            idempotency.expire(now_ms);
+        }
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The number of blocks.
+    pub fn blocks(&self) -> usize {
+        self.blocks.len()
+    }
+
+    /// The id of the last entry added, unless overridden by `XSETID`.
+    pub fn last_id(&self) -> StreamId {
+        self.last_id
+    }
+
+    /// The highest deleted id. Trimming does not count.
+    pub fn max_deleted_id(&self) -> StreamId {
+        self.max_deleted_id
+    }
+
+    /// The number of entries ever added.
+    pub fn entries_added(&self) -> u64 {
+        self.entries_added
+    }
+
+    /// O(entries of a block).
+    pub fn first(&self) -> Option<StreamEntry<'_>> {
+        self.blocks.front()?.entries().next()
+    }
+
+    /// O(entries of a block).
+    pub fn last(&self) -> Option<StreamEntry<'_>> {
+        self.blocks.back()?.entries().last()
+    }
+
+    /// Appends an entry. O(size of the entry).
+    ///
+    /// # Panics
+    /// `id` is not above the last id. Callers must check that.
+    pub fn append<'f>(
+        &mut self,
+        id: StreamId,
+        fields: impl Iterator<Item = (&'f [u8], &'f [u8])> + Clone,
+        limits: &EncodingLimits,
+    ) {
+        assert!(id > self.last_id, "ids only grow");
+        let texts = fields.clone().flat_map(|(name, value)| [name, value]);
+        let field_bytes = texts.map(text_bytes).sum();
+        let last = self.blocks.back();
+        if !last.is_some_and(|last| last.fits(field_bytes, limits)) {
+            self.open_block(id, limits);
+        }
+        self.change_block(self.blocks.len() - 1, |block| block.push(id, fields));
+        self.len += 1;
+        self.entries_added = self.entries_added.saturating_add(1);
+        self.last_id = id;
+    }
+
+    /// Compacts the last block and starts a new one.
+    fn open_block(&mut self, first: StreamId, limits: &EncodingLimits) {
+        let mut capacity = 0;
+        if let Some(last) = self.blocks.len().checked_sub(1) {
+            // The new block will probably reach the same size.
+            capacity = self.blocks[last].bytes().min(block::bytes_max(limits));
+            self.change_block(last, Block::compact);
+        }
+        self.blocks.push_back(Block::new(first, capacity));
+    }
+
+    /// Whether an entry with this id exists. O(log n + entries of a block).
+    pub fn contains(&self, id: StreamId) -> bool {
+        self.range(id, id).next().is_some()
+    }
+
+    /// Deletes an entry. Returns whether it existed. O(log n + entries of a block).
+    pub fn delete(&mut self, id: StreamId) -> bool {
+        let at = self.block_of(id);
+        if at >= self.blocks.len() || !self.change_block(at, |block| block.delete(id)) {
+            return false;
+        }
+        self.len -= 1;
+        self.max_deleted_id = self.max_deleted_id.max(id);
+        self.reclaim_block(at);
+        true
+    }
+
+    /// The entries from `from` up to `to`, both included. O(log n + entries of a block) to the first.
+    pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
+        let blocks = self.blocks.range(self.block_of(from)..);
+        let entries = blocks.flat_map(Block::entries);
+        entries
+            .skip_while(move |entry| entry.id < from)
+            .take_while(move |entry| entry.id <= to)
+    }
+
+    /// Like `range`, in reverse order.
+    pub fn range_back(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl Iterator<Item = StreamEntry<'_>> {
+        let end = self.blocks.partition_point(|block| block.first <= to);
+        let blocks = self.blocks.range(..end).rev();
+        let entries =
+            blocks.flat_map(|block| block.entries().collect::<Vec<_>>().into_iter().rev());
+        entries
+            .skip_while(move |entry| entry.id > to)
+            .take_while(move |entry| entry.id >= from)
+    }
+
+    /// Sets the stream's counters, as `XSETID` does. `last_id` must not be below the id of any existing entry.
+    pub fn set_ids(
+        &mut self,
+        last_id: StreamId,
+        max_deleted_id: Option<StreamId>,
+        entries_added: Option<u64>,
+    ) {
+        self.last_id = last_id;
+        self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
+        self.entries_added = entries_added.unwrap_or(self.entries_added);
+    }
+
+    /// The first block that may hold ids from `id` on.
+    fn block_of(&self, id: StreamId) -> usize {
+        let after = self.blocks.partition_point(|block| block.first <= id);
+        let at = after.saturating_sub(1);
+        match self.blocks.get(at) {
+            Some(block) if block.last < id => at + 1,
+            _ => at,
+        }
+    }
+
+    /// Applies `change` to a block and updates the byte count.
+    fn change_block<R>(&mut self, at: usize, change: impl FnOnce(&mut Block) -> R) -> R {
+        let block = &mut self.blocks[at];
+        self.entry_bytes -= block.bytes();
+        let result = change(block);
+        self.entry_bytes += block.bytes();
+        result
+    }
+
+    /// Removes or compacts a block after deletions.
+    fn reclaim_block(&mut self, at: usize) {
+        let block = &self.blocks[at];
+        if block.live == 0 {
+            self.entry_bytes -= block.bytes();
+            self.blocks.remove(at);
+        } else if block.is_sparse() && at + 1 < self.blocks.len() {
+            // The last block keeps its deleted entries, since they count towards its limit.
+            self.change_block(at, Block::compact);
+        }
+    }
+
+    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+        self.write_part(0..self.blocks.len(), out);
+        put_count(self.groups.len(), out);
+        for (name, group) in &self.groups {
+            put_field(name, out);
+            group.write_parts(0..group.parts(), out);
+        }
+        if let Some(idempotency) = &self.idempotency {
+            idempotency.write_parts(0..idempotency.parts(), out);
+        }
+    }
+
+    /// Appends the stream's counters and the given blocks.
+    pub(super) fn write_part(&self, blocks: Range<usize>, out: &mut Vec<u8>) {
+        self.last_id.write_image(out);
+        self.max_deleted_id.write_image(out);
+        out.extend_from_slice(&self.entries_added.to_le_bytes());
+        put_count(blocks.len(), out);
+        let blocks = self.blocks.range(blocks);
+        blocks.for_each(|block| block.write_image(out));
+    }
+
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<Stream, ImageError> {
+        let mut stream = Stream::default();
+        stream.last_id = StreamId::read_image(reader)?;
+        stream.max_deleted_id = StreamId::read_image(reader)?;
+        stream.entries_added = reader.u64()?;
+        let mut newest = None;
+        for _ in 0..reader.u32()? {
+            let block = Block::read_image(reader)?;
+            if newest.is_some_and(|newest| newest >= block.first) {
+                return Err(ImageError("stream blocks out of order"));
+            }
+            newest = block.entries().last().map(|entry| entry.id);
+            stream.len += block.live as usize;
+            stream.entry_bytes += block.bytes();
+            stream.blocks.push_back(block);
+        }
+        if newest.is_some_and(|newest| newest > stream.last_id) {
+            return Err(ImageError("entries after a stream's last id"));
+        }
+        for _ in 0..reader.u32()? {
+            let name = reader.field()?;
+            let last = stream.groups.last_key_value();
+            if last.is_some_and(|(last, _)| &**last >= name) {
+                return Err(ImageError("stream groups out of order"));
+            }
+            stream.put_group(name, Group::read_image(reader)?);
+        }
+        Ok(stream)
+    }
+
+    /// As [`Stream::read_image`], of a stream that has [`Stream::idempotency`].
+    pub(super) fn read_idempotent_image(
+        reader: &mut ImageReader<'_>,
+    ) -> Result<Stream, ImageError> {
+        let mut stream = Stream::read_image(reader)?;
+        stream.idempotency = Some(Box::new(Idempotency::read_image(reader)?));
+        Ok(stream)
+    }
+}
+
+impl Drop for Stream {
+    /// Frees a large stream on another thread.
+    fn drop(&mut self) {
+        if self.blocks.len() > INLINE_FREE_ELEMENTS_MAX {
+            discard(std::mem::take(&mut self.blocks));
+        }
+        if let Some(large) = self
+            .idempotency
+            .take_if(|one| one.parts() > INLINE_FREE_ELEMENTS_MAX)
+        {
+            discard(large);
+        }
+    }
+}
+
+impl Kind for Stream {
+    fn into_value(self) -> Value {
+        Value::Stream(Box::new(self))
+    }
+
+    fn heap_bytes(&self) -> usize {
+        size_of::<Stream>()
+            + self.blocks.capacity() * size_of::<Block>()
+            + self.entry_bytes
+            + self.blocks.back().map_or(0, Block::spare_bytes)
+            + self.group_bytes
+            + self.idempotency().map_or(0, Idempotency::heap_bytes)
+    }
+}

@@ -1,0 +1,230 @@
+//! Borrowed views of values, independent of how they are stored.
+
+use std::borrow::Cow;
+
+use crate::net::resp::{Reply, parse_int};
+
+use super::{Custom, Hash, Kind, List, Set, SortedSet, Stream, Text, Value};
+
+/// Longest byte string that Redis calls `embstr`.
+const EMBEDDED_MAX: usize = 44;
+
+/// A borrowed string: bytes or an integer.
+#[derive(Debug, Clone, Copy)]
+pub enum StringRef<'v> {
+    /// An integer in canonical decimal form (Redis' `int` encoding).
+    Int(i64),
+    Bytes(&'v [u8]),
+    /// Bytes that were changed in place.
+    Grown(&'v [u8]),
+}
+
+impl<'v> StringRef<'v> {
+    /// Wraps `bytes`, parsing them if they are a canonical integer.
+    #[inline]
+    pub fn of(bytes: &'v [u8]) -> Self {
+        // Skip the parse unless the first byte could start an integer.
+        if bytes.len() <= 20
+            && matches!(bytes.first(), Some(b'0'..=b'9' | b'-'))
+            && let Some(number) = parse_int(bytes)
+        {
+            return StringRef::Int(number);
+        }
+        StringRef::Bytes(bytes)
+    }
+
+    /// Makes an owned copy.
+    pub fn to_text(self) -> Text {
+        match self {
+            StringRef::Int(number) => Text::int(number),
+            StringRef::Bytes(bytes) => Text::key(bytes),
+            StringRef::Grown(bytes) => {
+                let mut text = Text::key(b"");
+                text.make_mut().extend_from_slice(bytes);
+                text
+            }
+        }
+    }
+
+    /// The stored bytes, or `None` for an integer.
+    #[inline]
+    pub fn bytes(self) -> Option<&'v [u8]> {
+        match self {
+            StringRef::Int(_) => None,
+            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Some(bytes),
+        }
+    }
+
+    /// The bytes. Allocates for an integer.
+    #[inline]
+    pub fn as_bytes(self) -> Cow<'v, [u8]> {
+        match self {
+            StringRef::Int(number) => {
+                Cow::Owned(itoa::Buffer::new().format(number).as_bytes().to_vec())
+            }
+            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Cow::Borrowed(bytes),
+        }
+    }
+
+    /// As a bulk reply, without a copy.
+    #[inline]
+    pub fn reply(self) -> Reply<'v> {
+        match self {
+            StringRef::Int(number) => Reply::BulkInt(number),
+            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => Reply::bulk(bytes),
+        }
+    }
+
+    /// The string's value, if it is a canonical integer.
+    pub fn as_int(self) -> Option<i64> {
+        match self {
+            StringRef::Int(number) => Some(number),
+            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => parse_int(bytes),
+        }
+    }
+
+    /// Length in bytes. O(1), or O(digits).
+    pub fn len(self) -> usize {
+        match self {
+            StringRef::Int(number) => itoa::Buffer::new().format(number).len(),
+            StringRef::Bytes(bytes) | StringRef::Grown(bytes) => bytes.len(),
+        }
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// Redis' name of the representation.
+    pub fn encoding(self) -> &'static str {
+        match self {
+            StringRef::Int(_) => "int",
+            StringRef::Bytes(bytes) if bytes.len() <= EMBEDDED_MAX => "embstr",
+            StringRef::Bytes(_) | StringRef::Grown(_) => "raw",
+        }
+    }
+}
+
+/// A borrowed value.
+#[derive(Debug, Clone, Copy)]
+pub enum ValueRef<'v> {
+    String(StringRef<'v>),
+    List(&'v List),
+    Set(&'v Set),
+    Hash(&'v Hash),
+    SortedSet(&'v SortedSet),
+    Stream(&'v Stream),
+    Custom(&'v Custom),
+}
+
+impl ValueRef<'_> {
+    /// Redis' name of the type (`TYPE`).
+    pub fn type_name(self) -> &'static str {
+        match self {
+            ValueRef::String(_) => "string",
+            ValueRef::List(_) => "list",
+            ValueRef::Set(_) => "set",
+            ValueRef::Hash(_) => "hash",
+            ValueRef::SortedSet(_) => "zset",
+            ValueRef::Stream(_) => "stream",
+            ValueRef::Custom(custom) => custom.name(),
+        }
+    }
+
+    /// Redis' name of the representation (`OBJECT ENCODING`).
+    pub fn encoding(self) -> &'static str {
+        match self {
+            ValueRef::String(string) => string.encoding(),
+            ValueRef::List(list) => list.encoding(),
+            ValueRef::Set(set) => set.encoding(),
+            ValueRef::Hash(hash) => hash.encoding(),
+            ValueRef::SortedSet(set) => set.encoding(),
+            ValueRef::Stream(_) => "stream",
+            // Redis reports module values as `raw` too.
+            ValueRef::Custom(_) => "raw",
+        }
+    }
+
+    /// Whether the value is an empty collection, whose key must be deleted. False for streams and custom values.
+    pub fn is_empty_collection(self) -> bool {
+        match self {
+            ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => false,
+            ValueRef::List(list) => list.is_empty(),
+            ValueRef::Set(set) => set.is_empty(),
+            ValueRef::Hash(hash) => hash.is_empty(),
+            ValueRef::SortedSet(set) => set.is_empty(),
+        }
+    }
+
+    /// The value's size in elements, equal on every replica. A string counts one per 64 bytes. A custom value counts as
+    /// one, since only application code processes it.
+    pub fn elements(self) -> usize {
+        match self {
+            ValueRef::String(string) => string.len() / 64,
+            ValueRef::List(list) => list.len(),
+            ValueRef::Set(set) => set.len(),
+            ValueRef::Hash(hash) => hash.len(),
+            ValueRef::SortedSet(set) => set.len(),
+            ValueRef::Stream(stream) => stream.len(),
+            ValueRef::Custom(_) => 1,
+        }
+    }
+
+    /// Makes an owned copy. O(size of the value).
+    pub fn to_value(self) -> Value {
+        match self {
+            ValueRef::String(string) => Value::String(string.to_text()),
+            ValueRef::List(list) => list.clone().into_value(),
+            ValueRef::Set(set) => set.clone().into_value(),
+            ValueRef::Hash(hash) => hash.clone().into_value(),
+            ValueRef::SortedSet(set) => set.clone().into_value(),
+            ValueRef::Stream(stream) => stream.clone().into_value(),
+            ValueRef::Custom(custom) => custom.clone().into_value(),
+        }
+    }
+}
+
+/// The non-string value types, numbered as in an entry's header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Type {
+    List,
+    Set,
+    Hash,
+    SortedSet,
+    Stream,
+    Custom,
+}
+
+/// A value that an entry stores by pointer: every [`Kind`] except strings.
+///
+/// # Safety
+/// `TYPE` must be unique to the implementor, since it alone determines the pointer's type.
+pub unsafe trait Structure: Kind {
+    const TYPE: Type;
+}
+
+// SAFETY: each implementor has a distinct `TYPE`.
+unsafe impl Structure for List {
+    const TYPE: Type = Type::List;
+}
+
+// SAFETY: as above.
+unsafe impl Structure for Set {
+    const TYPE: Type = Type::Set;
+}
+
+// SAFETY: as above.
+unsafe impl Structure for Hash {
+    const TYPE: Type = Type::Hash;
+}
+
+// SAFETY: as above.
+unsafe impl Structure for SortedSet {
+    const TYPE: Type = Type::SortedSet;
+}
+
+// SAFETY: as above.
+unsafe impl Structure for Stream {
+    const TYPE: Type = Type::Stream;
+}

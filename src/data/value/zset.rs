@@ -1,0 +1,389 @@
+//! Sorted sets: members with scores, in the order of score and then bytes.
+
+use crate::base::limits::INLINE_FREE_ELEMENTS_MAX;
+use crate::rt::discard;
+
+use super::encoding::EncodingLimits;
+use super::field::{ImageError, ImageReader, put_count, put_field};
+use super::members::{Members, Record, scan_step};
+use super::order::{Item, Order};
+use super::packed::{
+    Block, Either, Full, PACKED_BYTES_MAX, Thin, View, ViewMut, may_repack, scored,
+};
+use super::{Kind, Text, Value};
+
+/// A sorted set: members with scores, none of which is NaN.
+///
+/// Besides rank order, the members have a storage order, which scans and images use: a new member is appended, and a
+/// removal moves the last member into the gap.
+#[derive(Debug, Clone)]
+pub struct SortedSet(Thin<Large>);
+
+/// The large form: a table from member to score, and a tree in rank order that points to the table's names.
+#[derive(Debug)]
+struct Large {
+    scores: Members<true>,
+    order: Order,
+    outgrown: bool,
+}
+
+/// Block flag: Redis would have converted this sorted set to a `skiplist`. The conversion is permanent.
+const OUTGROWN: u8 = 1;
+
+impl Default for SortedSet {
+    fn default() -> Self {
+        SortedSet(Thin::packed(Block::new(0)))
+    }
+}
+
+impl SortedSet {
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.count(),
+            View::Large(large) => large.scores.len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The score of a member. O(1).
+    #[inline]
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
+        match self.0.view() {
+            View::Packed(block) => scored::score(block, member),
+            View::Large(large) => large.scores.get(member).map(score_of),
+        }
+    }
+
+    /// Adds a member or updates its score. Returns the previous score. O(log n).
+    ///
+    /// # Panics
+    /// When `score` is NaN: callers refuse it.
+    pub fn insert(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
+        assert!(!score.is_nan(), "a score is a number");
+        // Normalizes -0.0 to 0.0.
+        let score = score + 0.0;
+        let before = match self.0.view_mut() {
+            ViewMut::Packed(block) => scored::insert(block, member, score),
+            ViewMut::Large(large) => Ok(large.insert(member, score)),
+        };
+        let before = before.unwrap_or_else(|Full| self.enlarge().insert(member, score));
+        if before.is_none()
+            && (self.len() > limits.zset_members || member.len() > limits.zset_bytes)
+        {
+            self.set_outgrown(true);
+        }
+        before
+    }
+
+    /// Removes a member and returns its score. O(log n).
+    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => scored::remove(block, member),
+            ViewMut::Large(large) => {
+                let score = large.remove(member)?;
+                self.repack();
+                Some(score)
+            }
+        }
+    }
+
+    /// Removes the member at `rank`. O(log n).
+    pub fn remove_at(&mut self, rank: usize) -> Option<(Text, f64)> {
+        let (member, score) = self.range(rank, rank + 1).next()?;
+        let member = Text::key(member);
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => scored::remove_at(block, rank),
+            ViewMut::Large(large) => {
+                large.remove(&member.as_bytes());
+                self.repack();
+            }
+        }
+        Some((member, score))
+    }
+
+    /// The rank of a member (0 is the lowest) and its score. O(log n).
+    pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
+        match self.0.view() {
+            View::Packed(block) => scored::rank(block, member),
+            View::Large(large) => {
+                let score = score_of(large.scores.get(member)?);
+                Some((large.order.rank_of(score, member), score))
+            }
+        }
+    }
+
+    /// Counts the members that satisfy `before`, which must hold for a prefix of the rank order and no other member.
+    /// O(log n).
+    pub fn partition_point(&self, before: impl Fn(&[u8], f64) -> bool) -> usize {
+        match self.0.view() {
+            View::Packed(block) => scored::partition_point(block, before),
+            View::Large(large) => large.order.partition_point(before),
+        }
+    }
+
+    /// Members and scores of the ranks `start..end`.
+    pub fn range(
+        &self,
+        start: usize,
+        end: usize,
+    ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + use<'_> {
+        match self.0.view() {
+            View::Packed(block) => {
+                let end = end.min(block.count());
+                Either::Packed(scored::range(block, start.min(end), end))
+            }
+            View::Large(large) => {
+                let items = large.order.range(start, end);
+                Either::Large(items.map(|item| (item.member.name(), item.score)))
+            }
+        }
+    }
+
+    /// The member and score at `index` in storage order. O(1).
+    pub fn at(&self, index: usize) -> Option<(&[u8], f64)> {
+        match self.0.view() {
+            View::Packed(block) => scored::at(block, index),
+            View::Large(large) => {
+                let record = large.scores.at(index);
+                record.map(|record| (record.name(), score_of(record)))
+            }
+        }
+    }
+
+    /// Members and scores in storage order, which scans use.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], f64)> {
+        match self.0.view() {
+            View::Packed(block) => Either::Packed(scored::iter(block)),
+            View::Large(large) => {
+                let records = large.scores.iter();
+                Either::Large(records.map(|record| (record.name(), score_of(record))))
+            }
+        }
+    }
+
+    /// One step of a scan: the next cursor (0 when done) and the members visited.
+    pub fn scan(&self, cursor: u64, count: usize) -> (u64, impl Iterator<Item = (&[u8], f64)>) {
+        let count = match self.is_outgrown() {
+            true => count,
+            false => self.len(),
+        };
+        let (next, indexes) = scan_step(self.len(), cursor, count);
+        (next, indexes.filter_map(|index| self.at(index)))
+    }
+
+    #[inline]
+    fn is_outgrown(&self) -> bool {
+        match self.0.view() {
+            View::Packed(block) => block.flags() & OUTGROWN != 0,
+            View::Large(large) => large.outgrown,
+        }
+    }
+
+    fn set_outgrown(&mut self, outgrown: bool) {
+        match self.0.view_mut() {
+            ViewMut::Packed(block) => block.set_flags(outgrown as u8 * OUTGROWN),
+            ViewMut::Large(large) => large.outgrown = outgrown,
+        }
+    }
+
+    pub(super) fn encoding(&self) -> &'static str {
+        match self.is_outgrown() {
+            true => "skiplist",
+            false => "listpack",
+        }
+    }
+
+    pub(super) fn write_image(&self, out: &mut Vec<u8>) {
+        out.push(self.is_outgrown() as u8);
+        put_count(self.len(), out);
+        for (member, score) in self.iter() {
+            put_field(member, out);
+            out.extend_from_slice(&score.to_bits().to_le_bytes());
+        }
+    }
+
+    pub(super) fn read_image(reader: &mut ImageReader<'_>) -> Result<SortedSet, ImageError> {
+        let outgrown = reader.byte()? != 0;
+        let mut set = SortedSet::default();
+        for _ in 0..reader.u32()? {
+            let member = reader.field()?;
+            let score = reader.f64()?;
+            if score.is_nan() {
+                return Err(ImageError("a score is not a number"));
+            }
+            set.insert(member, score, &EncodingLimits::NONE);
+        }
+        set.set_outgrown(outgrown);
+        Ok(set)
+    }
+
+    /// Converts to the large form.
+    #[cold]
+    fn enlarge(&mut self) -> &mut Large {
+        let mut large = Large {
+            scores: Members::new(),
+            order: Order::new(),
+            outgrown: self.is_outgrown(),
+        };
+        for (member, score) in self.iter() {
+            large.insert(member, score);
+        }
+        self.0 = Thin::large(large);
+        match self.0.view_mut() {
+            ViewMut::Large(large) => large,
+            ViewMut::Packed(_) => unreachable!("made large above"),
+        }
+    }
+
+    /// Converts back to the packed form if the remaining members are few and short enough.
+    #[inline]
+    fn repack(&mut self) {
+        if may_repack(self.len()) {
+            self.repack_now();
+        }
+    }
+
+    #[cold]
+    fn repack_now(&mut self) {
+        let mut block = Block::new(self.is_outgrown() as u8 * OUTGROWN);
+        for (member, score) in self.iter() {
+            let added = scored::insert(&mut block, member, score);
+            if added.is_err() || block.bytes().len() > PACKED_BYTES_MAX / 2 {
+                return;
+            }
+        }
+        self.0 = Thin::packed(block);
+    }
+}
+
+#[inline]
+fn score_of(record: &Record<true>) -> f64 {
+    record
+        .value()
+        .first_chunk()
+        .map_or(0.0, |score| f64::from_le_bytes(*score))
+}
+
+impl Large {
+    /// Sets a member's score. Returns the previous score.
+    fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        let (record, is_new) = self.scores.get_or_push(member, &score.to_le_bytes());
+        if is_new {
+            self.order.insert(item_of(record));
+            return None;
+        }
+        let before = score_of(record);
+        if before != score {
+            record.set_value(&score.to_le_bytes());
+            let item = item_of(record);
+            self.order.remove(before, member);
+            self.order.insert(item);
+        }
+        Some(before)
+    }
+
+    fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        let order = &mut self.order;
+        // Remove from the tree first, because it points into the record.
+        let record = self.scores.remove_with(member, |record| {
+            order.remove(score_of(record), member);
+        });
+        record.as_ref().map(score_of)
+    }
+}
+
+/// The tree item for a member.
+fn item_of(record: &Record<true>) -> Item {
+    Item {
+        score: score_of(record),
+        // SAFETY: every score has 8 bytes, and a member is removed from the tree before its record is freed.
+        member: unsafe { record.share() },
+    }
+}
+
+impl Clone for Large {
+    fn clone(&self) -> Self {
+        let scores = self.scores.clone();
+        let mut order = Order::new();
+        scores
+            .iter()
+            .for_each(|record| order.insert(item_of(record)));
+        Large {
+            scores,
+            order,
+            outgrown: self.outgrown,
+        }
+    }
+}
+
+impl Drop for Large {
+    /// Frees a large sorted set on another thread.
+    fn drop(&mut self) {
+        if self.scores.len() > INLINE_FREE_ELEMENTS_MAX {
+            let scores = std::mem::replace(&mut self.scores, Members::new());
+            discard((std::mem::replace(&mut self.order, Order::new()), scores));
+        }
+    }
+}
+
+impl Kind for SortedSet {
+    fn defrag(&mut self, is_sparse: &dyn Fn(*const u8) -> bool) {
+        self.0.defrag(is_sparse);
+    }
+
+    fn into_value(self) -> Value {
+        Value::SortedSet(self)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        match self.0.view() {
+            View::Packed(block) => block.heap_bytes(),
+            View::Large(large) => {
+                Thin::<Large>::LARGE_BYTES + large.scores.heap_bytes() + large.order.heap_bytes()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn index_and_order_agree() {
+        let mut set = SortedSet::default();
+        for number in 0..2000u64 {
+            let score = (number * 7919 % 101) as f64;
+            let member = format!("member number {}", number % 700);
+            set.insert(member.as_bytes(), score, &EncodingLimits::default());
+            if number % 5 == 0 {
+                set.remove(format!("member number {}", number / 3).as_bytes());
+            }
+        }
+        let by_rank: Vec<_> = set.range(0, set.len()).collect();
+        assert_eq!(by_rank.len(), set.len());
+        for (rank, (member, score)) in by_rank.iter().enumerate() {
+            assert_eq!(set.rank(member), Some((rank, *score)));
+        }
+        assert!(by_rank.is_sorted_by(|a, b| (a.1, a.0) < (b.1, b.0)));
+
+        let mut image = Vec::new();
+        set.write_image(&mut image);
+        let back = SortedSet::read_image(&mut ImageReader::new(&image)).unwrap();
+        assert!(set.iter().eq(back.iter()));
+        assert!(set.range(0, set.len()).eq(back.range(0, back.len())));
+        assert_eq!(back.encoding(), "skiplist");
+
+        let (lowest, score) = set.remove_at(0).unwrap();
+        assert_eq!(set.score(&lowest.as_bytes()), None);
+        assert_eq!(score, by_rank_score(&back));
+    }
+
+    fn by_rank_score(set: &SortedSet) -> f64 {
+        set.range(0, 1).next().unwrap().1
+    }
+}

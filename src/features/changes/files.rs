@@ -1,0 +1,523 @@
+//! The change feed's files. `mod.rs` describes their format.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::base::disk;
+use crate::base::limits::{CHANGES_FILE_BYTES_MAX, CHANGES_FILE_BYTES_MIN, CHANGES_READ_BYTES};
+
+use super::buffer::DATABASE_WIDE;
+use super::consumer::Cursor;
+use super::merge::MergedRecord;
+use super::position::{generation_of, group_of, index_of};
+use super::{Change, ChangeSet, Gone};
+
+/// The magic bytes at the start of each file.
+pub const MAGIC: [u8; 8] = *b"changes1";
+
+/// A record's header: length and checksum.
+const HEADER_BYTES: usize = 8;
+
+/// The target number of files. Retention deletes one file at a time.
+const FILE_COUNT: u64 = 8;
+
+/// The feed's files. After a failed operation, the caller may continue or [`reset`](Files::reset).
+pub(super) struct Files {
+    folder: PathBuf,
+    bytes_max: u64,
+    /// Oldest first.
+    segments: VecDeque<FeedSegment>,
+    /// The newest file.
+    open: Option<File>,
+    /// The offset of a trailing progress record, which the next record overwrites.
+    progress_offset: Option<u64>,
+    /// The feed is complete through this log index.
+    complete: u64,
+    is_synced: bool,
+    /// The newest file is unreadable, so the next write starts a new one.
+    is_corrupt: bool,
+}
+
+/// One file of the feed.
+#[derive(Debug, Clone, Copy)]
+struct FeedSegment {
+    /// The file holds the changes after this index.
+    after: u64,
+    bytes: u64,
+}
+
+/// A decoded record and its encoded length.
+struct Record<'f> {
+    index: u64,
+    changes: &'f [u8],
+    length: usize,
+}
+
+impl Record<'_> {
+    /// Decodes the record at the start of `bytes`. `None` if it is corrupt or incomplete.
+    fn read(bytes: &[u8]) -> Option<Record<'_>> {
+        let length = HEADER_BYTES + length_of(bytes)?;
+        let (sum, rest) = bytes.get(4..length)?.split_first_chunk()?;
+        let (index, changes) = rest.split_first_chunk()?;
+        let is_intact = crc32fast::hash(rest) == u32::from_le_bytes(*sum);
+        is_intact.then_some(Record {
+            index: u64::from_le_bytes(*index),
+            changes,
+            length,
+        })
+    }
+
+    fn put(index: u64, changes: &[u8], out: &mut Vec<u8>) {
+        let at = out.len();
+        out.extend_from_slice(&(changes.len() as u32 + 8).to_le_bytes());
+        out.extend_from_slice(&[0; 4]);
+        out.extend_from_slice(&index.to_le_bytes());
+        out.extend_from_slice(changes);
+        let sum = crc32fast::hash(&out[at + HEADER_BYTES..]);
+        out[at + 4..at + HEADER_BYTES].copy_from_slice(&sum.to_le_bytes());
+    }
+}
+
+/// The length of a record's payload.
+fn length_of(bytes: &[u8]) -> Option<usize> {
+    bytes
+        .first_chunk()
+        .map(|length| u32::from_le_bytes(*length) as usize)
+}
+
+/// Decodes a record's changes. `None` if they are malformed.
+pub(super) fn decode_changes(mut bytes: &[u8]) -> Option<Vec<Change>> {
+    let mut changes = Vec::new();
+    while let Some(([database, name_bytes], rest)) = bytes.split_first_chunk() {
+        let (key_bytes, rest) = rest.split_first_chunk()?;
+        let (name, rest) = rest.split_at_checked(usize::from(*name_bytes))?;
+        let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key_bytes) as usize)?;
+        bytes = rest;
+        changes.push(Change {
+            database: database & !DATABASE_WIDE,
+            key: (database & DATABASE_WIDE == 0).then(|| key.to_vec()),
+            event: String::from_utf8_lossy(name).into_owned(),
+        });
+    }
+    Some(changes)
+}
+
+impl Files {
+    /// Lists the existing files in `folder`.
+    ///
+    /// # Errors
+    /// The folder cannot be created or read.
+    pub fn open(folder: &Path, bytes_max: u64) -> io::Result<Files> {
+        fs::create_dir_all(folder)?;
+        // A lost write shows as a damaged record.
+        disk::drop_cache(folder, &mut || Ok(()))?;
+        let mut segments = Vec::new();
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let digits = name.to_str().filter(|name| name.len() == 20);
+            if let Some(after) = digits.and_then(|digits| digits.parse().ok()) {
+                let bytes = entry.metadata()?.len();
+                // The disk filled up before the header was written.
+                if bytes < MAGIC.len() as u64 {
+                    fs::remove_file(entry.path())?;
+                    continue;
+                }
+                segments.push(FeedSegment { after, bytes });
+            }
+        }
+        segments.sort_by_key(|segment| segment.after);
+        Ok(Files {
+            folder: folder.into(),
+            bytes_max,
+            segments: segments.into(),
+            open: None,
+            progress_offset: None,
+            complete: 0,
+            is_synced: true,
+            is_corrupt: false,
+        })
+    }
+
+    /// The log index through which the feed is complete.
+    pub fn complete(&self) -> u64 {
+        self.complete
+    }
+
+    fn path(&self, segment: FeedSegment) -> PathBuf {
+        self.folder.join(format!("{:020}", segment.after))
+    }
+
+    /// Resumes at `index`, after which the node replays its log. Truncates later changes, or resets the feed if it does
+    /// not reach `index`.
+    pub fn resume(&mut self, index: u64) -> io::Result<()> {
+        while let Some(last) = self.segments.back().copied()
+            && last.after > index
+        {
+            fs::remove_file(self.path(last))?;
+            self.segments.pop_back();
+        }
+        let Some(last) = self.segments.back().copied() else {
+            return self.reset(index);
+        };
+        let path = self.path(last);
+        let bytes = disk::retry_open(&path, || fs::read(&path))?;
+        let (mut at, mut covers_index) = (MAGIC.len(), last.after == index);
+        while let Some(record) = bytes.get(at..).and_then(Record::read) {
+            // A later record also covers `index`: nothing changed between two records.
+            covers_index |= record.index >= index;
+            if record.index > index {
+                break;
+            }
+            at += record.length;
+        }
+        if !covers_index || !bytes.starts_with(&MAGIC) {
+            if index > 0 {
+                tracing::warn!(
+                    "change feed file missing: changes up to index {index} are lost; consumers must resync"
+                );
+            }
+            return self.reset(index);
+        }
+        let open = || OpenOptions::new().read(true).write(true).open(&path);
+        let file = disk::retry_open(&path, open)?;
+        file.set_len(at as u64)?;
+        self.open = Some(file);
+        self.set_newest_bytes(at as u64);
+        (self.complete, self.progress_offset) = (index, None);
+        // Write a progress record for `index`.
+        self.put(&[], index)
+    }
+
+    /// Deletes all files and continues after `index`.
+    pub fn reset(&mut self, index: u64) -> io::Result<()> {
+        while let Some(segment) = self.segments.front().copied() {
+            match fs::remove_file(self.path(segment)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => drop(self.segments.pop_front()),
+            }
+        }
+        self.complete = index;
+        self.require_file()
+    }
+
+    /// Like [`add_file`](Files::add_file), but waits for a free descriptor.
+    fn require_file(&mut self) -> io::Result<()> {
+        disk::retry_open(&self.folder.clone(), || self.add_file())
+    }
+
+    /// Starts a new file.
+    fn add_file(&mut self) -> io::Result<()> {
+        let segment = FeedSegment {
+            after: self.complete,
+            bytes: MAGIC.len() as u64,
+        };
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true);
+        let file = options.open(self.path(segment))?;
+        file.write_all_at(&MAGIC, 0)?;
+        (self.open, self.progress_offset, self.is_corrupt) = (Some(file), None, false);
+        self.segments.push_back(segment);
+        Ok(())
+    }
+
+    fn set_newest_bytes(&mut self, bytes: u64) {
+        if let Some(newest) = self.segments.back_mut() {
+            newest.bytes = bytes;
+        }
+    }
+
+    /// Appends `records` and marks the feed complete through `complete`.
+    pub fn write(&mut self, records: &[MergedRecord], complete: u64) -> io::Result<()> {
+        if complete <= self.complete {
+            return Ok(());
+        }
+        if self.is_corrupt {
+            self.require_file()?;
+        }
+        self.put(records, complete)?;
+        let file_bytes = self.bytes_max / FILE_COUNT;
+        let file_bytes = file_bytes.clamp(CHANGES_FILE_BYTES_MIN, CHANGES_FILE_BYTES_MAX);
+        if self
+            .segments
+            .back()
+            .is_some_and(|segment| segment.bytes > file_bytes)
+        {
+            self.sync()?;
+            match self.add_file() {
+                // The current file grows until the next attempt.
+                Err(error) if disk::lacks_descriptors(&error) => {}
+                result => result?,
+            }
+        }
+        while self.segments.len() > 1
+            && self
+                .segments
+                .iter()
+                .map(|segment| segment.bytes)
+                .sum::<u64>()
+                > self.bytes_max
+            && let Some(oldest) = self.segments.front().copied()
+        {
+            fs::remove_file(self.path(oldest))?;
+            self.segments.pop_front();
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, records: &[MergedRecord], complete: u64) -> io::Result<()> {
+        let (Some(file), Some(newest)) = (&self.open, self.segments.back()) else {
+            return Err(io::Error::other("no file of the change feed is open"));
+        };
+        let at = self.progress_offset.unwrap_or(newest.bytes);
+        let (mut bytes, mut last) = (Vec::new(), None);
+        for item in records.iter().filter(|item| item.index > self.complete) {
+            Record::put(item.index, &item.changes, &mut bytes);
+            last = Some(item.index);
+        }
+        let progress_offset = (last != Some(complete)).then_some(at + bytes.len() as u64);
+        if progress_offset.is_some() {
+            Record::put(complete, &[], &mut bytes);
+        }
+        file.write_all_at(&bytes, at)?;
+        (self.complete, self.progress_offset, self.is_synced) = (complete, progress_offset, false);
+        self.set_newest_bytes(at + bytes.len() as u64);
+        Ok(())
+    }
+
+    /// Syncs the newest file if it has unsynced writes.
+    pub fn sync(&mut self) -> io::Result<()> {
+        if let Some(file) = self.open.as_ref().filter(|_| !self.is_synced) {
+            file.sync_data()?;
+            self.is_synced = true;
+        }
+        Ok(())
+    }
+
+    /// Reads the next batch of changes and advances `cursor`. Returns an empty batch at the end.
+    ///
+    /// # Errors
+    /// Changes are missing or a file is unreadable. The cursor then moves past the gap.
+    pub fn read(&mut self, cursor: &mut Cursor) -> Result<Vec<ChangeSet>, Gone> {
+        let after = *cursor.after.get_or_insert(self.complete);
+        let first = self.segments.front().map_or(0, |segment| segment.after);
+        let skip_to = |cursor: &mut Cursor, after| {
+            (cursor.after, cursor.file_offset) = (Some(after), None);
+            Err(Gone { first: after + 1 })
+        };
+        if after < first {
+            return skip_to(cursor, first);
+        }
+        // The cursor belongs to a group that split off without this node.
+        if group_of(after) > group_of(self.complete) && index_of(after) < index_of(self.complete) {
+            return skip_to(cursor, self.complete);
+        }
+        let mut sets = Vec::new();
+        while sets.is_empty() && cursor.after < Some(self.complete) {
+            if let Err(error) = self.read_next(cursor, &mut sets) {
+                tracing::warn!("cannot read a change feed file: {error}");
+                let mut next = self.segments.iter().map(|segment| Some(segment.after));
+                let next = next.find(|next| *next > cursor.after).flatten();
+                self.is_corrupt |= next.is_none();
+                return skip_to(cursor, next.unwrap_or(self.complete));
+            }
+        }
+        // The cursor belongs to this node's former group, from after the split or after a forced recovery.
+        let is_other_history = |next: u64| {
+            index_of(next) <= index_of(after) || generation_of(next) != generation_of(after)
+        };
+        match sets.first().map(|set| set.index) {
+            Some(next) if is_other_history(next) => skip_to(cursor, next - 1),
+            _ => Ok(sets),
+        }
+    }
+
+    /// Reads the next block of the cursor's file.
+    fn read_next(&self, cursor: &mut Cursor, sets: &mut Vec<ChangeSet>) -> io::Result<()> {
+        let mut after = cursor.after.unwrap_or(self.complete);
+        let found = self
+            .segments
+            .iter()
+            .rposition(|segment| segment.after <= after);
+        let found = found.unwrap_or(0);
+        let Some(segment) = self.segments.get(found).copied() else {
+            return Err(io::Error::other("the change feed has no file"));
+        };
+        let next = self.segments.get(found + 1);
+        let end = match next {
+            Some(_) => segment.bytes,
+            None => self.progress_offset.unwrap_or(segment.bytes),
+        };
+        let at = match cursor.file_offset {
+            Some((file, at)) if file == segment.after => at,
+            _ => MAGIC.len() as u64,
+        };
+        if at >= end {
+            let upto = next.map_or(self.complete, |next| next.after);
+            (cursor.after, cursor.file_offset) =
+                (Some(upto), next.is_none().then_some((segment.after, at)));
+            return Ok(());
+        }
+        let bytes = self.read_block(segment, at, end)?;
+        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "corrupt change feed");
+        let mut read = 0;
+        while let Some(record) = Record::read(&bytes[read..]) {
+            read += record.length;
+            if record.index > after {
+                after = record.index;
+                let changes = decode_changes(record.changes).ok_or_else(corrupt)?;
+                if !changes.is_empty() {
+                    let index = record.index;
+                    sets.push(ChangeSet { index, changes });
+                }
+            }
+        }
+        if read == 0 {
+            return Err(corrupt());
+        }
+        cursor.after = Some(after);
+        cursor.file_offset = Some((segment.after, at + read as u64));
+        Ok(())
+    }
+
+    /// Reads a block from offset `at`, extended to hold at least one complete record.
+    fn read_block(&self, segment: FeedSegment, at: u64, end: u64) -> io::Result<Vec<u8>> {
+        let other;
+        let file = match (&self.open, self.segments.back()) {
+            (Some(open), Some(newest)) if newest.after == segment.after => open,
+            _ => {
+                let path = self.path(segment);
+                other = disk::retry_open(&path, || File::open(&path))?;
+                &other
+            }
+        };
+        let mut bytes = vec![0; CHANGES_READ_BYTES.min((end - at) as usize)];
+        file.read_exact_at(&mut bytes, at)?;
+        let first = HEADER_BYTES + length_of(&bytes).unwrap_or(0);
+        if first > bytes.len() && at + first as u64 <= end {
+            bytes.resize(first, 0);
+            file.read_exact_at(&mut bytes, at)?;
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(index: u64, key: &str) -> MergedRecord {
+        let mut changes = vec![0, 3];
+        changes.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        changes.extend_from_slice(b"set");
+        changes.extend_from_slice(key.as_bytes());
+        MergedRecord { index, changes }
+    }
+
+    fn from(after: u64) -> Cursor {
+        Cursor {
+            after: Some(after),
+            file_offset: None,
+        }
+    }
+
+    /// Reads the indexes of all changes after `cursor`.
+    fn all(files: &mut Files, cursor: &mut Cursor) -> Result<Vec<u64>, Gone> {
+        let mut indexes = Vec::new();
+        loop {
+            let sets = files.read(cursor)?;
+            if sets.is_empty() {
+                return Ok(indexes);
+            }
+            indexes.extend(sets.iter().map(|set| set.index));
+        }
+    }
+
+    #[test]
+    fn changes_are_readable_before_and_after_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || Files::open(folder.path(), 1 << 20).unwrap();
+        let mut files = open();
+        files.resume(4).unwrap();
+        let mut now = Cursor::default();
+        assert_eq!(all(&mut files, &mut now), Ok(vec![]));
+        files.write(&[record(5, "a"), record(7, "b")], 7).unwrap();
+        files.write(&[], 9).unwrap();
+        assert_eq!(all(&mut files, &mut now), Ok(vec![5, 7]));
+        files.write(&[], 10).unwrap();
+        files.write(&[record(11, "c")], 12).unwrap();
+        assert_eq!(all(&mut files, &mut now), Ok(vec![11]));
+        assert_eq!(all(&mut files, &mut from(4)), Ok(vec![5, 7, 11]));
+        assert_eq!(all(&mut files, &mut from(6)), Ok(vec![7, 11]));
+        assert_eq!(all(&mut files, &mut from(3)), Err(Gone { first: 5 }));
+        assert_eq!(all(&mut files, &mut from(20)), Ok(vec![]));
+
+        // A restart replays everything after the checkpoint.
+        let mut files = open();
+        files.resume(8).unwrap();
+        files.write(&[record(11, "other")], 11).unwrap();
+        assert_eq!(all(&mut files, &mut from(4)), Ok(vec![5, 7, 11]));
+
+        // An unreadable file is a gap only for consumers that need it.
+        let path = folder.path().join(format!("{:020}", 4));
+        let bytes = fs::read(&path).unwrap();
+        fs::write(&path, vec![0; bytes.len()]).unwrap();
+        assert_eq!(all(&mut files, &mut from(4)), Err(Gone { first: 12 }));
+        files.write(&[record(12, "d")], 12).unwrap();
+        assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
+        fs::write(&path, &bytes).unwrap();
+        // An empty file, as left by a full disk.
+        fs::write(folder.path().join(format!("{:020}", 2)), b"").unwrap();
+
+        // Data lost on disk is reported as a gap.
+        fs::remove_file(folder.path().join(format!("{:020}", 11))).unwrap();
+        fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+        let mut files = open();
+        files.resume(11).unwrap();
+        assert_eq!(files.segments.len(), 1);
+        assert_eq!(all(&mut files, &mut from(4)), Err(Gone { first: 12 }));
+        files.write(&[record(12, "d")], 12).unwrap();
+        assert_eq!(all(&mut files, &mut from(11)), Ok(vec![12]));
+    }
+
+    #[test]
+    fn a_position_of_the_parent_group_is_a_gap_unless_it_precedes_the_split() {
+        let (recovered, fork) = (2_000_000_000_000, 8_192_000_000_000_000_010);
+        let folder = tempfile::tempdir().unwrap();
+        let mut files = Files::open(folder.path(), 1 << 20).unwrap();
+        files.resume(0).unwrap();
+        let changes = [record(5, "a"), record(fork, "b")];
+        files.write(&changes, fork).unwrap();
+        assert_eq!(all(&mut files, &mut from(7)), Ok(vec![fork]));
+        for position in [10, recovered + 3, recovered + 7, recovered + 10] {
+            let mut cursor = from(position);
+            assert_eq!(all(&mut files, &mut cursor), Err(Gone { first: fork }));
+            assert_eq!(all(&mut files, &mut cursor), Ok(vec![fork]));
+        }
+    }
+
+    #[test]
+    fn retention_deletes_the_oldest_files_and_a_slow_consumer_sees_a_gap() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut files = Files::open(folder.path(), 8 * CHANGES_FILE_BYTES_MIN).unwrap();
+        files.resume(0).unwrap();
+        let mut slow = from(0);
+        let key = "k".repeat(10_000);
+        let mut written = 0;
+        while files.segments[0].after == 0 {
+            written += 1;
+            files.write(&[record(written, &key)], written).unwrap();
+        }
+        let on_disk = || {
+            let entries = fs::read_dir(folder.path()).unwrap();
+            entries.map(|item| item.unwrap().metadata().unwrap().len())
+        };
+        assert!(on_disk().sum::<u64>() <= 8 * CHANGES_FILE_BYTES_MIN);
+        let first = files.segments[0].after + 1;
+        assert_eq!(all(&mut files, &mut slow), Err(Gone { first }));
+        assert_eq!(all(&mut files, &mut slow), Ok((first..=written).collect()));
+    }
+}

@@ -1,0 +1,139 @@
+//! Groups the shards' changes into one record per log index.
+
+use crate::base::key_version::Version;
+use crate::base::merge::{Batch, Merge};
+
+use super::buffer::{CHANGE_HEADER_BYTES, ShardReport};
+
+/// Changes that the shards have reported and that are not written yet.
+pub(super) struct ChangeMerger {
+    merge: Merge<ShardReport>,
+    /// Each shard's log index at its first report.
+    first: Vec<Option<u64>>,
+    /// The size of the reports that were fully consumed.
+    pub freed_bytes: usize,
+}
+
+/// The encoded changes of one log index.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct MergedRecord {
+    pub index: u64,
+    pub changes: Vec<u8>,
+}
+
+impl ChangeMerger {
+    pub fn new(shards: usize) -> ChangeMerger {
+        ChangeMerger {
+            merge: Merge::new(shards),
+            first: vec![None; shards],
+            freed_bytes: 0,
+        }
+    }
+
+    pub fn add(&mut self, report: ShardReport) {
+        self.first[report.shard].get_or_insert(report.applied_index);
+        self.merge.add(report.shard, report.applied_index, report);
+    }
+
+    /// The log index after which every change is reported; `None` until all shards have reported.
+    pub fn first(&self) -> Option<u64> {
+        self.first.iter().copied().min().flatten()
+    }
+
+    /// See [`Merge::complete`].
+    pub fn complete(&self) -> Option<u64> {
+        self.merge.complete()
+    }
+
+    /// Removes the changes up to a complete log index.
+    pub fn take(&mut self, upto: u64) -> Vec<MergedRecord> {
+        let mut merged: Vec<MergedRecord> = Vec::new();
+        self.merge.drain(upto, |version, report, at| {
+            let (index, change) = (
+                version.index(),
+                report.change_at(at).map_or(&[][..], |(_, change)| change),
+            );
+            match merged.last_mut().filter(|last| last.index == index) {
+                Some(last) => last.changes.extend_from_slice(change),
+                None => merged.push(MergedRecord {
+                    index,
+                    changes: change.to_vec(),
+                }),
+            }
+            let end = at + CHANGE_HEADER_BYTES + change.len();
+            if end == report.changes.len() {
+                self.freed_bytes += end;
+            }
+            end
+        });
+        merged
+    }
+}
+
+impl ShardReport {
+    /// The change at byte offset `at`, with its version.
+    fn change_at(&self, at: usize) -> Option<(Version, &[u8])> {
+        let (version, rest) = self.changes[at..].split_first_chunk()?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let length = u32::from_le_bytes(*length) as usize;
+        Some((Version(u64::from_le_bytes(*version)), rest.get(..length)?))
+    }
+}
+
+impl Batch for ShardReport {
+    fn version_at(&self, at: usize) -> Option<Version> {
+        self.change_at(at).map(|(version, _)| version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crossbeam::channel::unbounded;
+
+    use super::super::files::decode_changes;
+    use super::*;
+    use crate::features::changes::buffer::ChangeBuffer;
+    use crate::features::changes::writer::Message;
+
+    #[test]
+    fn changes_merge_in_log_order_once_all_shards_have_reported() {
+        let (sender, receiver) = unbounded();
+        let buffers = [0, 1]
+            .map(|shard| ChangeBuffer::new(shard, sender.clone(), Arc::default(), Arc::default()));
+        let [mut one, mut other] = buffers;
+        let mut merger = ChangeMerger::new(2);
+        let mut take = |upto: u64| {
+            for message in receiver.try_iter() {
+                if let Message::Report(report) = message {
+                    merger.add(report);
+                }
+            }
+            let complete = merger.complete().unwrap_or(0).min(upto);
+            let formatted = merger.take(complete).into_iter().map(|merged| {
+                let changes = decode_changes(&merged.changes).unwrap();
+                let words = changes.iter().map(|one| {
+                    let key = one.key.as_deref().unwrap_or(b"*");
+                    format!("{} {}", one.event, String::from_utf8_lossy(key))
+                });
+                (merged.index, words.collect::<Vec<_>>().join(", "))
+            });
+            formatted.collect::<Vec<_>>()
+        };
+        one.record((Version::new(7, 1).0, 0), 0, "set", Some(b"a"));
+        one.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
+        one.record((Version::new(8, 0).0, 0), 0, "flushdb", None);
+        one.report_applied(8);
+        assert!(take(9).is_empty());
+        other.record((Version::new(7, 0).0, 1), 0, "set", Some(b"b"));
+        other.record((Version::new(7, 2).0, 1), 0, "del", Some(b"a"));
+        other.report_applied(7);
+        assert_eq!(take(9), [(7, "set b, set a, del a".into())]);
+        other.record((Version::new(8, 0).0, 1), 0, "flushdb", None);
+        other.record((Version::new(8, 1).0, 1), 0, "set", Some(b""));
+        other.report_applied(9);
+        assert_eq!(take(9), [(8, "flushdb *, flushdb *, set ".into())]);
+        assert!(take(9).is_empty());
+    }
+}

@@ -1,0 +1,211 @@
+//! The feed writer: the thread that merges the shards' changes, writes the files and serves consumers.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+
+use crate::base::sync::Mutex;
+
+use super::buffer::{ChangeBuffer, ShardReport};
+use super::consumer::{Consumer, FeedRequest};
+use super::files::Files;
+use super::merge::ChangeMerger;
+use super::position::Lineage;
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A message to the writer thread.
+pub(super) enum Message {
+    Report(ShardReport),
+    Request(FeedRequest),
+    Shutdown,
+}
+
+/// A handle to the node's feed, shared by shards and consumers.
+#[derive(Clone)]
+pub struct FeedWriter {
+    sender: Sender<Message>,
+    queued_bytes: Arc<AtomicUsize>,
+    /// The number of consumers.
+    consumers: Arc<AtomicUsize>,
+    thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+impl FeedWriter {
+    /// Starts the writer for `shards` shards. It retains about `bytes_max` bytes in `folder`.
+    ///
+    /// # Errors
+    /// The folder is unusable, or the thread cannot be spawned.
+    pub fn start(folder: &Path, bytes_max: u64, shards: usize) -> io::Result<FeedWriter> {
+        let (sender, receiver) = unbounded();
+        let queued_bytes = Arc::<AtomicUsize>::default();
+        let thread = WriterThread {
+            files: Files::open(folder, bytes_max)?,
+            merger: ChangeMerger::new(shards),
+            lineage: Lineage::default(),
+            requests: Vec::new(),
+            has_started: false,
+            lost: 0,
+            has_failed: false,
+            queued_bytes: queued_bytes.clone(),
+        };
+        let builder = std::thread::Builder::new().name("changes".into());
+        let thread = builder.spawn(move || thread.run(&receiver))?;
+        Ok(FeedWriter {
+            sender,
+            queued_bytes,
+            consumers: Arc::default(),
+            thread: Arc::new(Mutex::new(Some(thread))),
+        })
+    }
+
+    /// Creates the change buffer of `shard`.
+    pub fn change_buffer(&self, shard: usize) -> ChangeBuffer {
+        ChangeBuffer::new(
+            shard,
+            self.sender.clone(),
+            self.queued_bytes.clone(),
+            self.consumers.clone(),
+        )
+    }
+
+    /// Creates a consumer of the changes after a log index, or from now on.
+    pub fn consumer(&self, after: Option<u64>) -> Consumer {
+        Consumer::new(self.sender.clone(), after, self.consumers.clone())
+    }
+
+    /// Flushes the feed and joins the thread. Call after all cores have stopped.
+    pub fn shutdown(&self) {
+        // The thread may have exited already.
+        let _ = self.sender.send(Message::Shutdown);
+        let thread = self.thread.lock();
+        if let Some(thread) = { thread }.take() {
+            // A panic was reported by the thread itself.
+            let _ = thread.join();
+        }
+    }
+}
+
+struct WriterThread {
+    files: Files,
+    merger: ChangeMerger,
+    /// Maps the log indexes of `merger` to the positions of `files`.
+    lineage: Lineage,
+    /// Requests that wait for changes.
+    requests: Vec<FeedRequest>,
+    /// Every shard has reported its start index.
+    has_started: bool,
+    /// Changes up to this index are missing.
+    lost: u64,
+    /// The last step failed with an I/O error.
+    has_failed: bool,
+    queued_bytes: Arc<AtomicUsize>,
+}
+
+impl WriterThread {
+    fn run(mut self, receiver: &Receiver<Message>) {
+        let (mut synced, mut is_shutdown) = (Instant::now(), false);
+        while !is_shutdown {
+            match receiver.recv_timeout(SYNC_INTERVAL) {
+                Ok(first) => {
+                    for message in std::iter::once(first).chain(receiver.try_iter()) {
+                        match message {
+                            Message::Report(report) => self.add_report(report),
+                            Message::Request(mut request) => {
+                                // A consumer that starts "now" skips the changes already reported.
+                                let after = &mut request.cursor.after;
+                                let now = self.merger.complete();
+                                *after = after.or(now.map(|now| self.lineage.position(now)));
+                                self.requests.push(request);
+                            }
+                            Message::Shutdown => is_shutdown = true,
+                        }
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                // The node has not started.
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            let sync_due = is_shutdown || synced.elapsed() >= SYNC_INTERVAL;
+            if sync_due {
+                synced = Instant::now();
+            }
+            // After an error, retry only once per sync interval.
+            if !self.has_failed || sync_due {
+                self.has_failed = match self.step(sync_due) {
+                    Ok(()) => false,
+                    Err(error) => {
+                        if !self.has_failed {
+                            tracing::error!("change feed stalled: {error}");
+                        }
+                        true
+                    }
+                };
+            }
+        }
+    }
+
+    fn add_report(&mut self, report: ShardReport) {
+        self.lost = self.lost.max(report.lost.unwrap_or(0));
+        for (since, history) in &report.entered {
+            self.lineage.enter(*since, *history);
+        }
+        self.merger.add(report);
+    }
+
+    /// Writes the changes of all complete log indexes, then responds to consumers.
+    fn step(&mut self, sync_due: bool) -> io::Result<()> {
+        let (Some(first), Some(complete)) = (self.merger.first(), self.merger.complete()) else {
+            return Ok(());
+        };
+        if !self.has_started {
+            self.files.resume(self.lineage.position(first))?;
+            self.has_started = true;
+        }
+        // Changes taken from the merger before an error are lost.
+        let lost = self.lineage.position(match self.has_failed {
+            true => self.lost.max(complete),
+            false => self.lost,
+        });
+        if lost > self.files.complete() || self.has_failed {
+            self.files.reset(lost)?;
+            tracing::warn!(
+                "change feed reset: changes up to index {lost} are lost; consumers must resync"
+            );
+        }
+        let mut records = self.merger.take(complete);
+        for record in &mut records {
+            record.index = self.lineage.position(record.index);
+        }
+        let freed = std::mem::take(&mut self.merger.freed_bytes);
+        self.queued_bytes.fetch_sub(freed, Ordering::Relaxed);
+        self.files
+            .write(&records, self.lineage.position(complete))?;
+        if sync_due {
+            self.files.sync()?;
+        }
+        self.respond();
+        Ok(())
+    }
+
+    /// Responds to the requests that have a result or may not wait.
+    fn respond(&mut self) {
+        for mut request in std::mem::take(&mut self.requests) {
+            if request.response.is_canceled() {
+                continue;
+            }
+            let result = self.files.read(&mut request.cursor);
+            if request.may_wait && matches!(&result, Ok(sets) if sets.is_empty()) {
+                self.requests.push(request);
+                continue;
+            }
+            // The consumer may have been dropped.
+            let _ = request.response.send((result, request.cursor));
+        }
+    }
+}

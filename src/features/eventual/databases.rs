@@ -1,0 +1,260 @@
+//! One core's state of the eventual databases.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::layout::Layout;
+use crate::base::metrics::Fields;
+use crate::catalog::{Catalog, Change};
+use crate::client::Commands;
+use crate::command::{Flags, Spec, refused_by_eventual};
+use crate::data::keyspace::Keyspace;
+use crate::net::resp::{Args, Error};
+use crate::rt::mesh::Outbox;
+use crate::shard::Shard;
+
+use super::host::Message;
+use super::replica::{Replica, ReplicaStats};
+use super::stamp::Stamp;
+use super::sync::{Exchange, SyncStatus};
+
+const LOADING: Error = Error::fixed(
+    "LOADING this node is waiting for the initial sync of its eventual databases from another node",
+);
+
+/// One core's part of the eventual databases.
+pub struct Eventual {
+    pub(super) core: usize,
+    pub(super) layout: Layout,
+    /// Seed of the replica's hash tables.
+    seed: u64,
+    /// Bit n is set if database n is eventual.
+    databases: u16,
+    /// Present on a core with a shard, while any database is eventual.
+    pub(super) replica: Option<Box<Replica>>,
+    /// Present on the Raft core of a cluster.
+    pub(super) sync: Option<Rc<Exchange>>,
+    pub(super) status: SyncStatus,
+    /// Raft core: the status last broadcast to the cores.
+    sent_status: Option<SyncStatus>,
+    /// Commands for other cores' replicas, indexed by core.
+    pub(super) outbox: Vec<Commands>,
+    /// Commands of other cores that have not run yet.
+    pub(super) inbox: VecDeque<Commands>,
+    /// When changes are sent next, on the steady clock.
+    pub(super) next_push_ms: u64,
+    /// This core is out of memory, and can evict nothing.
+    pub(super) is_full: bool,
+}
+
+/// An [`Eventual`] together with its core, for work that runs commands or changes keys.
+pub struct Runner<'r, H> {
+    pub state: &'r mut Eventual,
+    pub host: H,
+    pub catalog: &'r Catalog,
+    pub config: &'r Config,
+    /// The iteration's Unix time.
+    pub now_ms: u64,
+}
+
+impl Eventual {
+    /// The state of `core`, without any eventual database. `sync` is given on the Raft core of a cluster.
+    pub fn new(core: usize, layout: Layout, seed: u64, sync: Option<Rc<Exchange>>) -> Eventual {
+        Eventual {
+            core,
+            layout,
+            seed,
+            databases: 0,
+            replica: None,
+            sync,
+            status: SyncStatus::default(),
+            sent_status: None,
+            outbox: (0..layout.cores).map(|_| Commands::default()).collect(),
+            inbox: VecDeque::new(),
+            next_push_ms: 0,
+            is_full: false,
+        }
+    }
+
+    /// Whether a database is eventual.
+    #[inline]
+    pub fn has(&self, db: u8) -> bool {
+        self.databases >> db & 1 != 0
+    }
+
+    /// Whether any database is eventual.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.databases != 0
+    }
+
+    /// Applies the catalog's `eventual-databases`.
+    pub fn on_catalog_change(&mut self, catalog: &Catalog, shard: Option<&Shard>) {
+        let databases = catalog.eventual_databases();
+        if databases == self.databases {
+            return;
+        }
+        if !self.is_enabled() {
+            // Assume loading until the Raft core reports the status.
+            self.status.is_loading = true;
+        }
+        self.databases = databases;
+        self.sent_status = None;
+        if let Some(sync) = &self.sync {
+            sync.set_enabled(self.is_enabled());
+        }
+        let Some(shard) = shard.filter(|_| self.is_enabled()) else {
+            self.replica = None;
+            return;
+        };
+        let new = || Replica::new((shard.id(), shard.shards()), self.seed).into();
+        let replica = self.replica.get_or_insert_with(new);
+        replica.set_databases(databases);
+        replica.set_sync_status(true, Stamp::default(), Stamp::default());
+        let has_keys = |db: u8| !shard.is_lent() && !shard.keyspace().db(db.into()).is_empty();
+        for db in (0..16).filter(|db| self.has(*db) && has_keys(*db)) {
+            tracing::warn!(
+                "database {db} is eventual but still has replicated keys, which are hidden: remove it from \
+                 eventual-databases to access them"
+            );
+        }
+    }
+
+    /// Handles a message from core `from`.
+    pub fn receive(&mut self, from: usize, message: Message) {
+        match message {
+            Message::Commands(commands) => self.inbox.push_back(*commands),
+            Message::Changed(changed) => {
+                if let Some(sync) = &self.sync {
+                    sync.record_core(
+                        from,
+                        changed.purged_up_to,
+                        (changed.tombstones, changed.is_full),
+                    );
+                    if !changed.records.is_empty() {
+                        sync.push(&changed.records.into());
+                    }
+                }
+            }
+            Message::Status(status) => {
+                self.status = status;
+                if let Some(replica) = &mut self.replica {
+                    replica.set_sync_status(
+                        status.has_peers,
+                        status.purged_up_to,
+                        status.purge_horizon,
+                    );
+                }
+            }
+        }
+    }
+
+    /// Raft core, about ten times a second: drives the sync and broadcasts its status to the cores.
+    pub fn tick(&mut self, out: &mut impl Outbox<Message>) {
+        if !self.is_enabled() || self.core != self.layout.raft_core {
+            return;
+        }
+        let status = self
+            .sync
+            .as_ref()
+            .map_or_else(SyncStatus::default, Exchange::tick);
+        if self.sent_status.replace(status) != Some(status) {
+            (0..self.layout.cores).for_each(|core| out.send(core, Message::Status(status)));
+        }
+    }
+
+    /// Sends this iteration's commands for other cores.
+    pub fn flush(&mut self, out: &mut impl Outbox<Message>) {
+        for (core, commands) in self.outbox.iter_mut().enumerate() {
+            if !commands.callers.is_empty() {
+                out.send(core, Message::Commands(std::mem::take(commands).into()));
+            }
+        }
+    }
+
+    /// Whether other cores' commands wait for [`Runner::run_inbox`].
+    #[inline]
+    pub fn has_commands(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    /// Whether other nodes' requests wait for [`Runner::serve_peers`].
+    #[inline]
+    pub fn has_peer_requests(&self) -> bool {
+        self.sync.as_ref().is_some_and(|sync| sync.has_requests())
+    }
+
+    /// Milliseconds until the next push of changes, or `None` if this core pushes none.
+    pub fn next_sync_ms(&self) -> Option<u64> {
+        let sends = self.replica.is_some() && self.status.has_peers;
+        sends.then(|| self.next_push_ms.saturating_sub(clock::monotonic_ms()))
+    }
+
+    /// The cluster's time; `now_ms` on a node without peers.
+    #[inline]
+    pub(super) fn now_ms(&self, now_ms: u64) -> u64 {
+        match self.status.has_peers {
+            true => clock::monotonic_ms().saturating_add_signed(self.status.offset),
+            false => now_ms,
+        }
+    }
+
+    /// Whether this node, or a peer that would also have to store a write, is out of memory.
+    #[inline]
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        self.is_full || self.status.is_full
+    }
+
+    /// Why a command cannot run in an eventual database now.
+    #[inline]
+    pub fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Error> {
+        let is_oom = || self.is_out_of_memory() && spec.flags.has(Flags::DENYOOM);
+        refused_by_eventual(spec, args)
+            .or_else(|| self.status.is_loading.then_some(LOADING))
+            .or_else(|| is_oom().then_some(Error::OUT_OF_MEMORY))
+    }
+
+    /// The keys of a database, if it is eventual.
+    pub fn keyspace_of(&self, db: usize) -> Option<&Keyspace> {
+        let replica = self.replica.as_ref().filter(|_| self.has(db as u8));
+        replica.map(|replica| replica.keyspace())
+    }
+
+    /// The size of this core's part.
+    pub fn stats(&self) -> ReplicaStats {
+        self.replica
+            .as_ref()
+            .map(|one| one.stats())
+            .unwrap_or_default()
+    }
+
+    /// Raft core: the `INFO` fields of the sync between nodes.
+    pub fn sync_fields(&self) -> Fields {
+        let sync = self.sync.as_ref().filter(|_| self.is_enabled());
+        sync.map_or(Vec::new(), |sync| sync.info_fields())
+    }
+}
+
+/// The catalog change for a `CONFIG SET` that includes `eventual-databases`. `used` are the databases with keys.
+///
+/// # Errors
+/// A setting is invalid, or a database with keys would change its kind.
+pub fn declare(
+    catalog: &Catalog,
+    settings: &[(String, String)],
+    mut used: impl Iterator<Item = usize>,
+) -> Result<Change, Error> {
+    let change = Change::of_settings(settings);
+    let mut next = catalog.clone();
+    let result = next.apply_change(change.clone());
+    result.map_err(|reason| Error::new(format!("ERR {reason}")))?;
+    match used.find(|db| next.is_eventual(*db) != catalog.is_eventual(*db)) {
+        Some(db) => Err(Error::new(format!(
+            "ERR CONFIG SET failed (possibly related to argument 'eventual-databases') - database {db} has \
+             keys: move them or FLUSHDB first"
+        ))),
+        None => Ok(change),
+    }
+}

@@ -1,0 +1,273 @@
+//! Expiry, eviction and tombstone GC, in bounded steps.
+
+use crate::base::limits::{
+    DATABASES, EVENTUAL_EVICTED_MAX, EVENTUAL_EVICTION_SAMPLE, EVENTUAL_EVICTION_STEPS,
+    EVENTUAL_GC_STEP_MAX, EVENTUAL_STEP_KEYS, EVENTUAL_TOMBSTONE_AGE_MS_MIN,
+};
+use crate::base::slot::slot_of;
+use crate::command::Spec;
+use crate::data::keyspace::{Change, EntryRef, Events, WriteHandle};
+use crate::net::resp::Args;
+
+use super::Stamp;
+use super::metadata::Tombstone;
+use super::replica::Replica;
+use super::state::{State, Times};
+
+impl Replica {
+    /// Removes expired keys within `budget` checks. If the budget reaches 0, more keys may be due. Returns the changes
+    /// that match `events`.
+    pub fn expire(&mut self, now_ms: u64, budget: &mut usize, events: Events) -> Vec<Change> {
+        self.sink.set_filter(events);
+        let databases = self.databases;
+        for db in (0..DATABASES).filter(|db| databases >> db & 1 != 0) {
+            for key in self.keyspace.db_mut(db).take_due(now_ms, budget) {
+                let key = &*key.as_bytes();
+                let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
+                let metadata = &mut self.metadata_by_db[db];
+                let entry = database.table().get(hash, key);
+                let Some(times) = entry.map(|entry| metadata.times_of(hash, entry)) else {
+                    continue;
+                };
+                if !WriteHandle::new(database, &mut self.sink, db, now_ms, 0).remove_expired(key) {
+                    continue;
+                }
+                // An unchanged key that all nodes have expires on each of them, and needs no tombstone.
+                let is_known = times.newest <= self.purged_up_to;
+                let was_changed = metadata.key_meta.remove(&hash).is_some();
+                if self.has_peers && (was_changed || !is_known) {
+                    self.add_tombstone(db as u8, hash, slot_of(key), times);
+                }
+            }
+        }
+        self.sink.take()
+    }
+
+    /// Evicts the oldest keys until about `bytes` are freed or the step limit is reached; with `volatile_only`, only
+    /// keys with an expiry. The eviction propagates to the other nodes. Returns the changes and the bytes freed, which
+    /// are 0 if no key is evictable.
+    pub fn evict(
+        &mut self,
+        bytes: u64,
+        volatile_only: bool,
+        now_ms: u64,
+        events: Events,
+    ) -> (Vec<Change>, u64) {
+        self.sink.set_filter(events);
+        if volatile_only {
+            return self.evict_volatile(bytes, now_ms);
+        }
+        let mut freed = 0;
+        for _ in 0..EVENTUAL_EVICTION_STEPS {
+            let is_sweeping = self.metadata_by_db.iter().any(|one| one.sweep.is_some());
+            if freed >= bytes || !is_sweeping && !self.raise_floor_for_eviction() {
+                break;
+            }
+            freed = freed.max(1) + self.sweep_step(now_ms);
+        }
+        (self.sink.take(), freed)
+    }
+
+    /// Raises one database's floor over about a sixteenth of its keys, which evicts them without tombstones. Returns
+    /// false if there are no keys.
+    fn raise_floor_for_eviction(&mut self) -> bool {
+        let Some(db) = self.pick_database(false) else {
+            return false;
+        };
+        let (seed, metadata) = (self.rng.number(), &self.metadata_by_db[db]);
+        let database = self.keyspace.db(db);
+        let sample = database.sample(EVENTUAL_EVICTION_SAMPLE, false, seed);
+        let starts =
+            |entry: &EntryRef<'_>| metadata.latest_start(self.hasher.hash(entry.key()), *entry);
+        let mut starts: Vec<Stamp> = sample.iter().map(starts).collect();
+        starts.sort_unstable();
+        if let Some(floor) = starts.get(starts.len() / 16).copied() {
+            self.raise_floor(db as u8, floor);
+        }
+        true
+    }
+
+    /// [`Replica::evict`] for keys with an expiry. Each gets a tombstone, because a floor would also delete other keys.
+    fn evict_volatile(&mut self, bytes: u64, now_ms: u64) -> (Vec<Change>, u64) {
+        let (mut freed, mut evicted) = (0, 0);
+        for _ in 0..DATABASES {
+            let Some(db) = self.pick_database(true) else {
+                break;
+            };
+            while freed < bytes && evicted < EVENTUAL_EVICTED_MAX {
+                let (database, seed) = (self.keyspace.db_mut(db), self.rng.number());
+                let mut sample = database.sample(EVENTUAL_EVICTION_SAMPLE, true, seed);
+                sample.sort_by_key(|entry| entry.version());
+                sample.dedup_by_key(|entry| entry.address());
+                let oldest = sample.iter().take(sample.len().div_ceil(8));
+                let oldest = oldest.map(|entry| (entry.key().to_vec(), entry.bytes() as u64));
+                let oldest: Vec<(Vec<u8>, u64)> = oldest.collect();
+                if oldest.is_empty() {
+                    break;
+                }
+                for (key, bytes) in oldest {
+                    freed += bytes;
+                    evicted += 1;
+                    self.evict_one(db, &key, now_ms);
+                }
+            }
+        }
+        (self.sink.take(), freed)
+    }
+
+    /// Picks a random database, weighted by key count.
+    fn pick_database(&mut self, volatile_only: bool) -> Option<usize> {
+        let count = |replica: &Replica, db: usize| match volatile_only {
+            true => replica.keyspace.db(db).volatile(),
+            false => replica.keyspace.db(db).len(),
+        };
+        let total: usize = (0..DATABASES).map(|db| count(self, db)).sum();
+        if total == 0 {
+            return None;
+        }
+        let mut position = self.rng.below(total);
+        (0..DATABASES).find(|db| match position.checked_sub(count(self, *db)) {
+            Some(rest) => {
+                position = rest;
+                false
+            }
+            None => true,
+        })
+    }
+
+    /// Evicts a key as if it had just expired.
+    fn evict_one(&mut self, db: usize, key: &[u8], now_ms: u64) {
+        let (hash, database) = (self.hasher.hash(key), self.keyspace.db_mut(db));
+        let metadata = &mut self.metadata_by_db[db];
+        let Some(entry) = database.table().get(hash, key) else {
+            return;
+        };
+        let (times, version) = (metadata.times_of(hash, entry), entry.version());
+        WriteHandle::new(database, &mut self.sink, db, now_ms, version).evict(key, version);
+        metadata.key_meta.remove(&hash);
+        if self.has_peers {
+            metadata.changed.insert(hash);
+            let expired = Times {
+                expiry_changed: Stamp::at(now_ms).max(times.newest).next(),
+                expires_at_ms: 1,
+                ..times
+            };
+            self.add_tombstone(db as u8, hash, slot_of(key), expired);
+        }
+    }
+
+    /// Purges tombstones created before `purge_before_ms` (steady clock), which every node has. Each call examines about 1/64
+    /// of all tombstones. Returns the stamp up to which tombstones are purged.
+    pub fn purge_tombstones(&mut self, before_ms: u64, now_ms: u64) -> Stamp {
+        let before_s = (before_ms / 1000) as u32;
+        let newest = Stamp::at(now_ms.saturating_sub(EVENTUAL_TOMBSTONE_AGE_MS_MIN));
+        let is_old = |one: &Tombstone| one.since_s < before_s && one.newest() < newest;
+        let total: usize = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.tombstones.len())
+            .sum();
+        let mut remaining = (total / 64).clamp(EVENTUAL_STEP_KEYS, EVENTUAL_GC_STEP_MAX);
+        for _ in 0..DATABASES {
+            let (db, position) = self.purge_cursor;
+            let tombstones = &mut self.metadata_by_db[db].tombstones;
+            let seen: Vec<u64> = { tombstones.range(position..).take(remaining) }
+                .map(|(position, _)| *position)
+                .collect();
+            for position in &seen {
+                if let Some(one) = tombstones.get(position).copied().filter(is_old) {
+                    tombstones.remove(position);
+                    self.purged_up_to = self.purged_up_to.max(one.newest());
+                }
+            }
+            remaining -= seen.len();
+            if remaining == 0 {
+                let next = seen.last().and_then(|last| last.checked_add(1));
+                self.purge_cursor = next.map_or(((db + 1) % DATABASES, 0), |next| (db, next));
+                break;
+            }
+            self.purge_cursor = ((db + 1) % DATABASES, 0);
+        }
+        #[cfg(feature = "sim")]
+        if crate::rt::sim::has_bug(crate::rt::sim::Bug::PurgeTombstonesEarly) {
+            self.metadata_by_db
+                .iter_mut()
+                .for_each(|metadata| metadata.tombstones.clear());
+            self.purged_up_to = Stamp::default();
+        }
+        self.purged_up_to
+    }
+
+    /// Raises a database's floor after a flush or eviction, and starts a sweep of the keys below it.
+    pub(super) fn raise_floor(&mut self, db: u8, floor: Stamp) {
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        if floor <= metadata.floor {
+            return;
+        }
+        metadata.floor = floor;
+        // Restarts a sweep that is in progress.
+        metadata.sweep = Some(0);
+    }
+
+    /// Continues removing keys below a floor. Returns the changes, and whether there may be more to do.
+    pub fn sweep(&mut self, now_ms: u64, events: Events) -> (Vec<Change>, bool) {
+        if self.metadata_by_db.iter().all(|one| one.sweep.is_none()) {
+            return (Vec::new(), false);
+        }
+        self.sink.set_filter(events);
+        self.sweep_step(now_ms);
+        (self.sink.take(), true)
+    }
+
+    /// Returns the bytes freed.
+    fn sweep_step(&mut self, now_ms: u64) -> u64 {
+        let Some(db) = self
+            .metadata_by_db
+            .iter()
+            .position(|one| one.sweep.is_some())
+        else {
+            return 0;
+        };
+        let (metadata, database) = (&self.metadata_by_db[db], self.keyspace.db(db));
+        let (bytes, mut below) = (database.bytes(), Vec::new());
+        let from = metadata.sweep.unwrap_or(0);
+        let next = database.table().scan(from, EVENTUAL_STEP_KEYS, |entry| {
+            let hash = self.hasher.hash(entry.key());
+            if metadata.times_of(hash, entry).written <= metadata.floor {
+                below.push(entry.key().to_vec());
+            }
+        });
+        self.metadata_by_db[db].sweep = (next != 0).then_some(next);
+        below.iter().for_each(|key| self.sweep_key(db, key, now_ms));
+        bytes.saturating_sub(self.keyspace.db(db).bytes()) as u64
+    }
+
+    /// Removes the parts of one key that are at or below its database's floor.
+    fn sweep_key(&mut self, db: usize, key: &[u8], now_ms: u64) {
+        let (metadata, hash) = (&mut self.metadata_by_db[db], self.hasher.hash(key));
+        let database = self.keyspace.db_mut(db);
+        let Some(entry) = database.table().get(hash, key) else {
+            return;
+        };
+        if metadata.latest_start(hash, entry) <= metadata.floor {
+            WriteHandle::new(database, &mut self.sink, db, now_ms, metadata.floor.0).remove(key);
+            metadata.key_meta.remove(&hash);
+            return;
+        }
+        // The key is a counter with a part that started above the floor.
+        let before = metadata.state_of(hash, entry);
+        let mut state = before.clone();
+        state.merge(&State::deleted_before(metadata.floor.next()));
+        if state != before {
+            self.store((db as u8, slot_of(key)), hash, key, state, now_ms);
+        }
+    }
+
+    /// Sweeps a command's keys ahead of the background sweep, so that the command sees no flushed data.
+    #[cold]
+    pub(super) fn sweep_command_keys(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) {
+        self.sink.set_filter(Events::NONE);
+        spec.each_key(args, |at| self.sweep_key(db.into(), args.get(at), now_ms));
+        self.sink.take();
+    }
+}

@@ -1,0 +1,136 @@
+//! A core's background work on its replica: expiry, eviction, tombstone GC, and its part in the sync between nodes.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use crate::base::clock;
+use crate::base::limits::{
+    EVENTUAL_FLUSH_BYTES, EVENTUAL_HEARTBEAT_MS, EVENTUAL_RESERVE_DIVISOR, EXPIRE_SCAN_KEYS,
+};
+use crate::client::INTERNAL_CLIENT;
+use crate::rt::memory;
+
+use super::databases::Runner;
+use super::host::{CoreChanges, Host, Join, Message, ReplicaRequest};
+use super::merging::SyncRequest;
+
+/// Eventual databases start evicting 1/64 below `maxmemory`, so their keys are evicted before replicated keys.
+const HEADROOM_DIVISOR: u64 = 64;
+
+impl<H: Host> Runner<'_, H> {
+    /// Expires, evicts and syncs a little. Once per iteration. Returns whether there is more to do.
+    pub fn maintain(&mut self) -> bool {
+        let now_ms = self.state.now_ms(self.now_ms);
+        let (events, mut budget) = (self.host.wanted_events(), EXPIRE_SCAN_KEYS);
+        let Some(replica) = &mut self.state.replica else {
+            return false;
+        };
+        let mut changes = replica.expire(now_ms, &mut budget, events);
+        let (swept, is_sweeping) = replica.sweep(now_ms, events);
+        changes.extend(swept);
+        self.host.notify(&changes);
+        let is_evicting = self.evict(now_ms);
+        let has_unsent = self.send_changes(now_ms);
+        budget == 0 || is_sweeping || is_evicting || has_unsent
+    }
+
+    /// Evicts the oldest keys when memory is full, as `maxmemory-policy` allows.
+    fn evict(&mut self, now_ms: u64) -> bool {
+        let limit = self.config.memory_bytes_max(memory::total_bytes());
+        let in_use = self.host.used_bytes(|| self.state.stats().bytes);
+        if limit == 0 || in_use <= limit - limit / HEADROOM_DIVISOR {
+            self.state.is_full = false;
+            return false;
+        }
+        let wanted = in_use - (limit - limit / HEADROOM_DIVISOR);
+        let share = wanted.min(limit / HEADROOM_DIVISOR) / self.state.layout.shards as u64 + 1;
+        let (policy, events) = (self.catalog.eviction().policy, self.host.wanted_events());
+        if let (Some(_), Some(replica)) = (policy, &self.state.replica)
+            && replica.stats().bytes as u64
+                <= limit / EVENTUAL_RESERVE_DIVISOR / self.state.layout.shards as u64
+        {
+            // Replicated keys use most of the memory, so eviction is left to them.
+            self.state.is_full = false;
+            return false;
+        }
+        let evicted = match (policy, &mut self.state.replica) {
+            (Some(policy), Some(replica)) => {
+                Some(replica.evict(share, policy.volatile, now_ms, events))
+            }
+            _ => None,
+        };
+        let freed = evicted.as_ref().map_or(0, |(_, freed)| *freed);
+        self.state.is_full = freed == 0 && in_use > limit;
+        if let Some((changes, _)) = evicted {
+            self.host.notify(&changes);
+        }
+        freed > 0
+    }
+
+    /// Sends the changed keys to the Raft core, every `eventual-sync-ms`. Returns whether there is more.
+    fn send_changes(&mut self, now_ms: u64) -> bool {
+        let steady_ms = clock::monotonic_ms();
+        let Some(replica) = &mut self.state.replica else {
+            return false;
+        };
+        if !self.state.status.has_peers || steady_ms < self.state.next_push_ms {
+            return false;
+        }
+        let mut records = Vec::new();
+        let has_more = replica.encode_changes(EVENTUAL_FLUSH_BYTES, &mut records);
+        if !has_more {
+            let every_ms = self.config.eventual_sync_ms();
+            self.state.next_push_ms = steady_ms + every_ms;
+            // Resend the floors once per heartbeat interval, for peers that missed them.
+            if steady_ms / EVENTUAL_HEARTBEAT_MS != (steady_ms + every_ms) / EVENTUAL_HEARTBEAT_MS {
+                replica.encode_floors(&mut records);
+            }
+        }
+        let purged_up_to = replica.purge_tombstones(self.state.status.purge_before_ms, now_ms);
+        let changed = CoreChanges {
+            records,
+            purged_up_to,
+            tombstones: replica.stats().tombstones,
+            is_full: self.state.is_full,
+        };
+        let message = Message::Changed(changed.into());
+        self.host.send(self.state.layout.raft_core, message);
+        has_more
+    }
+
+    /// Serves a sync request from this core's replica.
+    pub(super) fn serve_sync_request(&mut self, request: &SyncRequest) -> Vec<u8> {
+        let now_ms = self.state.now_ms(self.now_ms);
+        let events = self.host.wanted_events();
+        let mut response = Vec::new();
+        let Some(replica) = &mut self.state.replica else {
+            return response;
+        };
+        match request {
+            SyncRequest::List(slice, since) => replica.list(*slice, *since, now_ms, &mut response),
+            SyncRequest::Fetch(positions) => replica.fetch(positions, &mut response),
+            SyncRequest::Merge(records) => match replica.merge_records(records, now_ms, events) {
+                Ok(changes) => self.host.notify(&changes),
+                Err(error) => {
+                    tracing::error!(
+                        "eventual databases: malformed record from a peer: {}",
+                        error.0
+                    );
+                }
+            },
+        }
+        response
+    }
+
+    /// Raft core: scatters the requests of other nodes to all cores.
+    pub fn serve_peers(&mut self) {
+        let Some(sync) = &self.state.sync else { return };
+        for (request, response) in sync.take_requests() {
+            let join = Join::Peer(Rc::new(RefCell::new(Some(response))));
+            let requests = (0..self.state.layout.cores)
+                .map(|core| (core, ReplicaRequest::Peer(request.clone())));
+            self.host
+                .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
+        }
+    }
+}

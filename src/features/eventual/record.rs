@@ -1,0 +1,212 @@
+//! The wire format of a key's CRDT state.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 4 | length of the rest |
+//! | 2 | slot of the key |
+//! | 1 | database |
+//! | 1 | flags: 1 the key follows, else its position; 2 a value is at the end; 4 this is the floor of the database |
+//! | 8 each | stamps: written, touched, newest; when it expires, Unix ms |
+//! | .. | the key's length (4 bytes) and the key, or its scan position (8 bytes) |
+//! | 2 | number of parts of a counter |
+//! | 32 each | a part: id, start stamp, changes, amount |
+//! | .. | the value, where there is one |
+//!
+//! All numbers are little-endian. A tombstone is identified by its scan position, a hash that no other key has.
+
+use crate::base::limits::DATABASES;
+use crate::base::slot::SLOTS;
+use crate::data::value::{ImageError, ImageReader};
+
+use super::Stamp;
+use super::state::{Part, State, Times};
+
+const HAS_KEY: u8 = 1;
+const HAS_VALUE: u8 = 2;
+const IS_FLOOR: u8 = 4;
+
+/// Identifies the subject of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKey<'r> {
+    Key(&'r [u8]),
+    /// The key's scan position: [`Hash64::sort_key`](crate::data::keyspace::Hash64::sort_key).
+    Position(u64),
+    /// The database's floor: everything up to `written` is deleted.
+    Floor,
+}
+
+/// The state of one key, or a database's floor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record<'r> {
+    pub slot: u16,
+    pub db: u8,
+    pub name: RecordKey<'r>,
+    pub state: State,
+}
+
+/// Appends a record.
+pub fn put(
+    out: &mut Vec<u8>,
+    (slot, db): (u16, u8),
+    name: RecordKey<'_>,
+    times: Times,
+    (value, parts): (Option<&[u8]>, &[Part]),
+) {
+    let start = out.len();
+    out.extend_from_slice(&[0; 4]);
+    out.extend_from_slice(&slot.to_le_bytes());
+    let kind = match name {
+        RecordKey::Key(_) => HAS_KEY,
+        RecordKey::Position(_) => 0,
+        RecordKey::Floor => IS_FLOOR,
+    };
+    out.extend_from_slice(&[db, kind | if value.is_some() { HAS_VALUE } else { 0 }]);
+    for number in [times.written.0, times.expiry_changed.0, times.newest.0] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+    out.extend_from_slice(&times.expires_at_ms.to_le_bytes());
+    match name {
+        RecordKey::Key(key) => {
+            out.extend_from_slice(&(key.len() as u32).to_le_bytes());
+            out.extend_from_slice(key);
+        }
+        RecordKey::Position(position) => out.extend_from_slice(&position.to_le_bytes()),
+        RecordKey::Floor => {}
+    }
+    out.extend_from_slice(&(parts.len() as u16).to_le_bytes());
+    for part in parts {
+        out.extend_from_slice(&part.id.to_le_bytes());
+        out.extend_from_slice(&part.started.0.to_le_bytes());
+        out.extend_from_slice(&part.changes.to_le_bytes());
+        out.extend_from_slice(&part.amount.to_le_bytes());
+    }
+    out.extend_from_slice(value.unwrap_or_default());
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+}
+
+/// Decodes the records whose slot and database satisfy `is_wanted`, and all floors.
+///
+/// # Errors
+/// The input is truncated or malformed.
+pub fn read(
+    bytes: &[u8],
+    is_wanted: impl Fn(u16, u8) -> bool,
+) -> Result<Vec<Record<'_>>, ImageError> {
+    let (mut all, mut records) = (ImageReader::new(bytes), Vec::new());
+    while !all.rest().is_empty() {
+        let mut record = ImageReader::new(all.field()?);
+        let (slot, db, flags) = (record.u16()?, record.byte()?, record.byte()?);
+        if usize::from(slot) >= SLOTS || usize::from(db) >= DATABASES {
+            return Err(ImageError("slot or database out of range"));
+        }
+        if is_wanted(slot, db) || flags & IS_FLOOR != 0 {
+            records.push(read_one(&mut record, slot, db, flags)?);
+        }
+    }
+    Ok(records)
+}
+
+fn read_one<'r>(
+    record: &mut ImageReader<'r>,
+    slot: u16,
+    db: u8,
+    flags: u8,
+) -> Result<Record<'r>, ImageError> {
+    let mut stamp = || match Stamp(record.u64()?) {
+        stamp if stamp < Stamp::END => Ok(stamp),
+        _ => Err(ImageError("invalid timestamp")),
+    };
+    let (written, expiry_changed, newest) = (stamp()?, stamp()?, stamp()?);
+    let times = Times {
+        written,
+        expiry_changed,
+        newest,
+        expires_at_ms: record.u64()?,
+    };
+    let name = match flags & !HAS_VALUE {
+        HAS_KEY => RecordKey::Key(record.field()?),
+        0 => RecordKey::Position(record.u64()?),
+        IS_FLOOR => RecordKey::Floor,
+        _ => return Err(ImageError("unknown flags")),
+    };
+    let mut parts: Vec<Part> = Vec::new();
+    for _ in 0..record.u16()? {
+        let part = Part {
+            id: record.u64()?,
+            started: Stamp(record.u64()?),
+            changes: record.u64()?,
+            amount: record.u64()? as i64,
+        };
+        if part.started >= Stamp::END || parts.last().is_some_and(|last| last.id >= part.id) {
+            return Err(ImageError("counter parts out of order"));
+        }
+        parts.push(part);
+    }
+    let has_value = flags & HAS_VALUE != 0;
+    if !has_value && !record.rest().is_empty() {
+        return Err(ImageError("trailing bytes"));
+    }
+    let value = has_value.then(|| record.rest().to_vec());
+    let state = State {
+        times,
+        value,
+        parts,
+    };
+    Ok(Record {
+        slot,
+        db,
+        name,
+        state,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_round_trip_and_corruption_is_rejected() {
+        let times = Times {
+            written: Stamp(1),
+            expiry_changed: Stamp(2),
+            newest: Stamp(3),
+            expires_at_ms: 4,
+        };
+        let part = |id| Part {
+            id,
+            started: Stamp(3),
+            changes: 2,
+            amount: -3,
+        };
+        let mut bytes = Vec::new();
+        let parts = [part(1), part(9)];
+        let names = [
+            RecordKey::Key(b"key"),
+            RecordKey::Position(77),
+            RecordKey::Floor,
+        ];
+        for (name, value) in names.into_iter().zip([Some(&b"value"[..]), None, None]) {
+            put(&mut bytes, (5, 14), name, times, (value, &parts));
+        }
+        let records = read(&bytes, |_, _| true).unwrap();
+        assert_eq!(
+            records.iter().map(|record| record.name).collect::<Vec<_>>(),
+            names
+        );
+        assert_eq!(records[0].state.value, Some(b"value".to_vec()));
+        assert!(records.iter().all(|record| record.state.times == times));
+        assert!(records.iter().all(|record| record.state.parts == parts));
+        // Floors bypass the slot filter.
+        assert_eq!(read(&bytes, |_, _| false).unwrap().len(), 1);
+        for cut in 1..bytes.len() {
+            let found = read(&bytes[..cut], |_, _| true);
+            assert!(found.is_err() || found.unwrap().len() < 3, "{cut}");
+        }
+        for at in [6, 7, 15, 50] {
+            let mut bad = bytes.clone();
+            bad[at] ^= 0xF8;
+            assert!(read(&bad, |_, _| true).is_err(), "{at}");
+        }
+    }
+}

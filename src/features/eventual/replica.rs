@@ -1,0 +1,578 @@
+//! A core's part of the eventual databases, and commands on it.
+
+use std::sync::Arc;
+
+use crate::base::clock;
+use crate::base::limits::DATABASES;
+use crate::base::metrics::Timing;
+use crate::base::slot::slot_of;
+use crate::catalog::Catalog;
+use crate::command::{
+    ChangeOrigin, Context, Denied, Fanout, Flags, Listener, Rng, Spec, added_by, run,
+};
+use crate::data::acl::User;
+use crate::data::keyspace::{
+    Change, ChangeSink, Event, Events, Hash64, Keyspace, Table, WriteHandle,
+};
+use crate::net::resp::{Args, Reply, parse_int};
+
+use super::Stamp;
+use super::metadata::{Counter, KeyMeta, Metadata, Tombstone};
+use super::state::{Part, State, Times};
+
+/// The events that update the CRDT metadata.
+pub(super) const METADATA_EVENTS: Events = Events::of(&[
+    Event::Created,
+    Event::Written,
+    Event::ExpirySet,
+    Event::ExpiryRemoved,
+    Event::Removed,
+    Event::Expired,
+    Event::Flushed,
+]);
+
+/// The eventual databases of a shard's slots.
+pub struct Replica {
+    pub(super) keyspace: Keyspace,
+    pub(super) metadata_by_db: Vec<Metadata>,
+    pub(super) sink: ChangeSink,
+    pub(super) rng: Rng,
+    /// This shard's index, and the shard count.
+    pub(super) shard: (usize, usize),
+    /// Hashes keys as the keyspace does.
+    pub(super) hasher: Table,
+    /// Tombstones up to this stamp are purged.
+    pub(super) purged_up_to: Stamp,
+    /// The highest stamp up to which any node has purged tombstones. New writes are stamped above it.
+    pub(super) purge_horizon: Stamp,
+    /// Whether there are other nodes to push changes to.
+    pub(super) has_peers: bool,
+    /// Where tombstone GC resumes: database and scan position.
+    pub(super) purge_cursor: (usize, u64),
+    /// Keys taken from `Metadata::changed` and not yet pushed.
+    pub(super) unsent: Vec<(u8, Hash64)>,
+    /// Which databases are eventual: bit n for database n.
+    pub(super) databases: u16,
+    /// The floor that the running `FLUSHDB` sets; 0 means above all existing keys.
+    flush_floor: Stamp,
+    changed_catalog: Option<Arc<Catalog>>,
+    events: Vec<KeyEvent>,
+    updates: Vec<KeyUpdate>,
+}
+
+/// A command for the replica.
+pub struct Request<'r> {
+    pub spec: &'static Spec,
+    pub db: u8,
+    pub args: Args<'r>,
+    /// The cluster's time, Unix ms.
+    pub now_ms: u64,
+    pub resp3: bool,
+    /// The user whose ACL rules restrict a script's calls; `None` means unrestricted.
+    pub user: Option<Arc<User>>,
+    pub is_memory_full: bool,
+}
+
+/// A replica's size, for `INFO`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReplicaStats {
+    pub keys: usize,
+    pub tombstones: usize,
+    /// Approximate memory use, including metadata.
+    pub bytes: usize,
+}
+
+impl ReplicaStats {
+    /// Adds another core's figures.
+    pub fn add(&mut self, other: ReplicaStats) {
+        self.keys += other.keys;
+        self.tombstones += other.tombstones;
+        self.bytes += other.bytes;
+    }
+
+    /// The `INFO` fields.
+    pub fn fields(&self) -> [(String, String); 3] {
+        let field = |name: &str, value: usize| (format!("eventual_{name}"), value.to_string());
+        [
+            field("keys", self.keys),
+            field("deletes_remembered", self.tombstones),
+            field("bytes", self.bytes),
+        ]
+    }
+}
+
+/// An event that the running command caused on a key.
+struct KeyEvent {
+    hash: Hash64,
+    /// Set only if the key was deleted or expired.
+    slot: u16,
+    event: Event,
+    /// The increment, for `INCR` and its variants.
+    added: Option<i64>,
+}
+
+/// A key's state before the running command, updated by each of the command's events.
+struct KeyUpdate {
+    hash: Hash64,
+    slot: u16,
+    times: Times,
+    /// For a missing or expired key: all state older than this stamp is deleted.
+    deleted_before: Stamp,
+    exists: bool,
+    is_changed: bool,
+    creates_counter: bool,
+    changes: u64,
+    amount: i64,
+}
+
+impl KeyUpdate {
+    /// Applies an event of the command with this stamp.
+    fn apply(&mut self, event: &KeyEvent, stamp: Stamp) {
+        let is_new = self.times.written == stamp;
+        match (event.event, event.added) {
+            (Event::Created, Some(by)) if !is_new => {
+                let start = self.deleted_before;
+                (self.times.written, self.times.expiry_changed) = (start, start);
+                (self.creates_counter, self.changes, self.amount) = (true, 1, by);
+                self.exists = true;
+            }
+            (Event::Written, Some(by)) if !is_new => {
+                self.changes += 1;
+                self.amount = self.amount.wrapping_add(by);
+            }
+            (Event::Created | Event::Written, _) => {
+                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
+                (self.creates_counter, self.changes, self.amount) = (false, 0, 0);
+                self.exists = true;
+            }
+            (Event::ExpirySet | Event::ExpiryRemoved, _) => self.times.expiry_changed = stamp,
+            (Event::Removed, _) => {
+                (self.times.written, self.times.expiry_changed) = (stamp, stamp);
+                self.times.expires_at_ms = 0;
+                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
+            }
+            (Event::Expired, _) => {
+                (self.exists, self.slot, self.changes) = (false, event.slot, 0);
+            }
+            _ => return,
+        }
+        self.is_changed = true;
+    }
+}
+
+/// Wraps a listener and records a command's events for the CRDT metadata.
+struct EventRecorder<'e, L> {
+    listener: &'e mut L,
+    events: &'e mut Vec<KeyEvent>,
+    hasher: &'e Table,
+}
+
+impl<L: Listener> Listener for EventRecorder<'_, L> {
+    #[inline]
+    fn wanted_events(&self) -> Events {
+        // Redis replicas are fed from the log, so commands buffered for them here would never be drained.
+        METADATA_EVENTS
+            .or(self.listener.wanted_events())
+            .without_propagation()
+    }
+
+    fn publish(&mut self, spec: &'static Spec, args: Args<'_>, fanout: Fanout) {
+        self.listener.publish(spec, args, fanout);
+    }
+
+    fn script_calls(&mut self, db: u8, spec: &Spec, args: Args<'_>) {
+        self.listener.script_calls(db, spec, args);
+    }
+
+    fn changed(&mut self, at: ChangeOrigin, spec: &Spec, args: Args<'_>, changes: Vec<Change>) {
+        let added = added_by(spec, args);
+        for change in changes
+            .iter()
+            .filter(|change| METADATA_EVENTS.has(change.event))
+        {
+            let key = change.key.bytes().unwrap_or_default();
+            let is_deleted = matches!(change.event, Event::Removed | Event::Expired);
+            self.events.push(KeyEvent {
+                hash: self.hasher.hash(key),
+                slot: if is_deleted { slot_of(key) } else { 0 },
+                event: change.event,
+                added,
+            });
+        }
+        self.listener.changed(at, spec, args, changes);
+    }
+
+    fn start_nested(&mut self, spec: &Spec, args: Args<'_>) -> Timing {
+        self.listener.start_nested(spec, args)
+    }
+
+    fn finish_nested(&mut self, spec: &Spec, args: Args<'_>, timing: Timing, reply: &Reply<'_>) {
+        self.listener.finish_nested(spec, args, timing, reply);
+    }
+
+    fn denied(&mut self, user: &User, denied: Denied, spec: &'static Spec, args: Args<'_>) {
+        self.listener.denied(user, denied, spec, args);
+    }
+}
+
+impl Replica {
+    /// An empty replica for shard `shard.0` of `shard.1`. `seed` fixes the scan order, and is the same on all nodes.
+    pub fn new(shard: (usize, usize), seed: u64) -> Replica {
+        Replica {
+            keyspace: Keyspace::new(seed),
+            metadata_by_db: (0..DATABASES).map(|_| Metadata::default()).collect(),
+            sink: ChangeSink::default(),
+            rng: Rng::new(rand::random()),
+            shard,
+            hasher: Table::new(seed),
+            purged_up_to: Stamp::default(),
+            purge_horizon: Stamp::default(),
+            has_peers: false,
+            purge_cursor: (0, 0),
+            unsent: Vec::new(),
+            databases: 0,
+            flush_floor: Stamp::default(),
+            changed_catalog: None,
+            events: Vec::new(),
+            updates: Vec::new(),
+        }
+    }
+
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// O(databases).
+    pub fn stats(&self) -> ReplicaStats {
+        let tombstones = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.tombstones.len())
+            .sum();
+        let meta_count: usize = self
+            .metadata_by_db
+            .iter()
+            .map(|metadata| metadata.key_meta.len())
+            .sum();
+        let databases = || self.keyspace.databases();
+        ReplicaStats {
+            keys: databases().map(|db| db.len()).sum(),
+            tombstones,
+            bytes: databases().map(|db| db.bytes()).sum::<usize>()
+                + tombstones * 2 * size_of::<(u64, Tombstone)>()
+                + meta_count * 2 * size_of::<(Hash64, KeyMeta)>(),
+        }
+    }
+
+    /// Sets which databases are eventual (bit n for database n), and empties those whose bit changes.
+    pub fn set_databases(&mut self, databases: u16) {
+        let changed = self.databases ^ databases;
+        for db in (0..DATABASES).filter(|db| changed >> db & 1 != 0) {
+            self.metadata_by_db[db] = Metadata::default();
+            WriteHandle::new(self.keyspace.db_mut(db), &mut self.sink, db, 0, 0).clear();
+        }
+        self.sink.take();
+        self.databases = databases;
+    }
+
+    /// Applies the sync status: this node has purged tombstones up to `purged_up_to`, and some node up to
+    /// `purge_horizon`.
+    pub fn set_sync_status(&mut self, has_peers: bool, purged_up_to: Stamp, purge_horizon: Stamp) {
+        if self.has_peers && !has_peers {
+            for metadata in &mut self.metadata_by_db {
+                metadata.changed.clear();
+                metadata.tombstones.clear();
+            }
+        }
+        if has_peers && !self.has_peers {
+            // A node without peers keeps no tombstones, so all its earlier deletes count as purged.
+            let newest = self.metadata_by_db.iter().map(|metadata| metadata.newest);
+            self.purged_up_to = newest.fold(self.purged_up_to, Stamp::max);
+        }
+        self.has_peers = has_peers;
+        self.purged_up_to = self.purged_up_to.max(purged_up_to);
+        self.purge_horizon = self.purge_horizon.max(purge_horizon).max(self.purged_up_to);
+    }
+
+    /// Runs a command on this shard's keys. Passes the reply to `on_reply` and the changes to `listener`.
+    #[inline]
+    pub fn run<L: Listener>(
+        &mut self,
+        request: Request<'_>,
+        catalog: &Catalog,
+        listener: &mut L,
+        on_reply: impl FnOnce(&mut L, &Reply<'_>),
+    ) {
+        let (db, args) = (request.db, request.args);
+        let stamp = match request.spec.flags.has(Flags::READONLY) {
+            true => Stamp::default(),
+            false => self.prepare_write(request.spec, db, args, request.now_ms),
+        };
+        let mut context = Context {
+            keyspace: &mut self.keyspace,
+            others: &mut [],
+            catalog,
+            changed_catalog: &mut self.changed_catalog,
+            user: request.user,
+            sink: &mut self.sink,
+            db: db.into(),
+            now_ms: request.now_ms,
+            expiry_cutoff_ms: request.now_ms,
+            version: stamp.0,
+            rng: &mut self.rng,
+            shard: self.shard.0,
+            shards: self.shard.1,
+            resp3: request.resp3,
+            is_memory_full: request.is_memory_full,
+            is_legacy: false,
+            is_origin: true,
+            in_script: false,
+            reply_bytes_max: None,
+            subscriber_counts: None,
+        };
+        let mut recorder = EventRecorder {
+            listener,
+            events: &mut self.events,
+            hasher: &self.hasher,
+        };
+        run(
+            request.spec,
+            &mut context,
+            args,
+            &mut recorder,
+            |recorder, reply| {
+                on_reply(recorder.listener, reply);
+            },
+        );
+        // Discard catalog changes: a new script is stored through the log.
+        self.changed_catalog = None;
+        if !self.events.is_empty() {
+            self.finish_write(db, stamp);
+        }
+    }
+
+    /// The floor that all shards of this node use for a `FLUSHDB` at `now_ms`.
+    pub fn floor_at(&self, db: u8, now_ms: u64) -> Stamp {
+        let (now, newest) = (
+            Stamp::at(now_ms).last_of_ms(),
+            self.metadata_by_db[usize::from(db)].newest,
+        );
+        match newest > now.plus_one_second() {
+            true => now,
+            false => now.max(newest),
+        }
+    }
+
+    /// [`Replica::run`] for a command that flushes a database up to `floor`.
+    pub fn run_flush<L: Listener>(
+        &mut self,
+        request: Request<'_>,
+        floor: Stamp,
+        catalog: &Catalog,
+        listener: &mut L,
+        on_reply: impl FnOnce(&mut L, &Reply<'_>),
+    ) {
+        let db = request.db;
+        // Keys far above the floor were stamped by a clock that ran ahead, and need tombstones of their own.
+        let mut ahead = Vec::new();
+        if self.has_peers && self.metadata_by_db[usize::from(db)].newest > floor.plus_one_second() {
+            let entries = self.keyspace.db(db.into()).table().iter();
+            for entry in entries.filter(|entry| entry.version() > floor.0) {
+                let deleted = State::deleted_before(Stamp(entry.version()).next());
+                let key = entry.key();
+                ahead.push((self.hasher.hash(key), slot_of(key), deleted.times));
+            }
+        }
+        self.flush_floor = floor;
+        self.run(request, catalog, listener, on_reply);
+        self.flush_floor = Stamp::default();
+        if self.metadata_by_db[usize::from(db)].floor < floor {
+            // The database was empty, so no flush event raised the floor.
+            self.on_flush(db, floor);
+        }
+        for (hash, slot, times) in ahead {
+            self.add_tombstone(db, hash, slot, times);
+            self.metadata_by_db[usize::from(db)].changed.insert(hash);
+        }
+    }
+
+    /// Records the state of a write's keys, and returns a stamp newer than all of theirs.
+    #[inline]
+    fn prepare_write(&mut self, spec: &Spec, db: u8, args: Args<'_>, now_ms: u64) -> Stamp {
+        if self.metadata_by_db[usize::from(db)].sweep.is_some() {
+            self.sweep_command_keys(spec, db, args, now_ms);
+        }
+        let (metadata, table) = (
+            &self.metadata_by_db[usize::from(db)],
+            self.keyspace.db(db.into()).table(),
+        );
+        let purge_horizon = self.purge_horizon.max(metadata.floor);
+        let mut stamp = Stamp::at(now_ms).max(purge_horizon.next());
+        if !spec.has_keys() {
+            // A flush is stamped no older than the keys that it removes.
+            return match self.flush_floor {
+                Stamp(0) => stamp.max(metadata.newest),
+                floor => floor,
+            };
+        }
+        let updates = &mut self.updates;
+        updates.clear();
+        spec.each_key(args, |at| {
+            let key = args.get(at);
+            let hash = table.hash(key);
+            let entry = table.get(hash, key);
+            let times = match entry {
+                Some(entry) => metadata.times_of(hash, entry),
+                None => metadata
+                    .tombstone(hash)
+                    .map(Tombstone::times)
+                    .unwrap_or_default(),
+            };
+            let is_absent = entry.is_none_or(|entry| entry.is_expired(now_ms));
+            let deleted_before = match is_absent {
+                true => times.end(now_ms).max(metadata.floor).next(),
+                false => Stamp::default(),
+            };
+            stamp = stamp.max(times.newest).max(deleted_before).next();
+            updates.push(KeyUpdate {
+                hash,
+                slot: 0,
+                times,
+                deleted_before,
+                exists: entry.is_some(),
+                is_changed: false,
+                creates_counter: false,
+                changes: 0,
+                amount: 0,
+            });
+        });
+        stamp
+    }
+
+    /// Applies the recorded events of the command with this stamp to the metadata.
+    fn finish_write(&mut self, db: u8, stamp: Stamp) {
+        let (mut events, mut updates) = (
+            std::mem::take(&mut self.events),
+            std::mem::take(&mut self.updates),
+        );
+        let mut at = 0;
+        for one in events.drain(..) {
+            if one.event == Event::Flushed {
+                self.on_flush(db, stamp);
+                continue;
+            }
+            // Events mostly arrive in key order, so the search starts at the last match.
+            let indexes = (at..updates.len()).chain(0..at);
+            if let Some(index) = { indexes }.find(|index| updates[*index].hash == one.hash) {
+                at = index;
+                updates[index].apply(&one, stamp);
+            }
+        }
+        for update in updates.drain(..).filter(|update| update.is_changed) {
+            self.store_update(db, &update, stamp);
+        }
+        (self.events, self.updates) = (events, updates);
+    }
+
+    fn store_update(&mut self, db: u8, update: &KeyUpdate, stamp: Stamp) {
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        metadata.newest = metadata.newest.max(stamp);
+        if self.has_peers {
+            metadata.changed.insert(update.hash);
+        }
+        if !update.exists {
+            metadata.key_meta.remove(&update.hash);
+            self.add_tombstone(db, update.hash, update.slot, update.times);
+            return;
+        }
+        if !metadata.tombstones.is_empty() {
+            metadata.tombstones.remove(&update.hash.sort_key());
+        }
+        if update.times.written == stamp {
+            if !metadata.key_meta.is_empty() {
+                metadata.key_meta.remove(&update.hash);
+            }
+            return;
+        }
+        let mut meta = match update.creates_counter {
+            true => KeyMeta::default(),
+            false => metadata.key_meta.remove(&update.hash).unwrap_or_default(),
+        };
+        (meta.written, meta.touched) = (update.times.written, update.times.expiry_changed);
+        if update.changes > 0 {
+            let table = self.keyspace.db(db.into()).table();
+            let entry = table.find(update.hash, |_| true);
+            let sum = entry.and_then(|entry| entry.string()?.as_int());
+            let counter = meta.counter.get_or_insert_with(|| {
+                let base = sum.unwrap_or(0).wrapping_sub(update.amount);
+                Box::new(Counter {
+                    base: (!update.creates_counter).then_some(base),
+                    ..Counter::default()
+                })
+            });
+            counter.add(update, stamp, &mut self.rng);
+        }
+        metadata.key_meta.insert(update.hash, meta);
+    }
+
+    /// Adds a tombstone, which is kept while another node may have missed the delete.
+    pub(super) fn add_tombstone(&mut self, db: u8, hash: Hash64, slot: u16, times: Times) {
+        if !self.has_peers {
+            return;
+        }
+        let tombstone = Tombstone {
+            written: times.written,
+            touched: times.expiry_changed,
+            expires_at_ms: times.expires_at_ms,
+            slot,
+            since_s: (clock::monotonic_ms() / 1000) as u32,
+        };
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        metadata.tombstones.insert(hash.sort_key(), tombstone);
+    }
+
+    /// Resets a database's metadata after a flush, keeping the tombstones above the floor.
+    fn on_flush(&mut self, db: u8, floor: Stamp) {
+        let metadata = &mut self.metadata_by_db[usize::from(db)];
+        let floor = floor.max(metadata.floor);
+        let mut tombstones = std::mem::take(&mut metadata.tombstones);
+        tombstones.retain(|_, tombstones| tombstones.newest() > floor);
+        *metadata = Metadata {
+            floor,
+            newest: floor,
+            tombstones,
+            ..Metadata::default()
+        };
+    }
+}
+
+impl Counter {
+    /// Adds a local command's increments to this replica's part.
+    fn add(&mut self, update: &KeyUpdate, stamp: Stamp, rng: &mut Rng) {
+        if self.local_id == 0 {
+            self.local_id = rng.number().max(1);
+        }
+        let local_id = self.local_id;
+        match self.parts.binary_search_by_key(&local_id, |part| part.id) {
+            Ok(at) => {
+                let part = &mut self.parts[at];
+                part.changes += update.changes;
+                part.amount = part.amount.wrapping_add(update.amount);
+            }
+            Err(at) => {
+                let part = Part {
+                    id: local_id,
+                    started: stamp,
+                    changes: update.changes,
+                    amount: update.amount,
+                };
+                self.parts.insert(at, part);
+            }
+        }
+    }
+}
+
+/// Parses a counter's base value.
+pub(super) fn number_of(value: &[u8]) -> Option<i64> {
+    parse_int(value)
+}

@@ -1,0 +1,365 @@
+//! Runs a client's command on the core that has its keys, without the log.
+//!
+//! A command on the keys of several cores is scattered, and the client gets one reply.
+
+use crate::base::slot::{shard_of, slot_of};
+use crate::client::{Client, Commands, Flow, INTERNAL_CLIENT, Request, write_command};
+use crate::command::{
+    Combine, Route, Spec, by_id, by_name, cursor_shard, mutation, user_or_deny_all,
+};
+use crate::net::resp::{Args, Error, Protocol, Reply, Span, parse_int};
+use crate::shard::Caller;
+
+use super::databases::Runner;
+use super::host::{Host, Join, ReplicaRequest, ReplicaResponse};
+use super::replica;
+use super::stamp::Stamp;
+
+/// Which cores have the keys of a command.
+enum Target {
+    Core(usize),
+    /// Every shard runs the command.
+    All,
+    /// The core of each key.
+    Some(Vec<usize>),
+    CrossSlot,
+}
+
+const CROSS_SLOT: Error = Error::fixed(
+    "CROSSSLOT Keys in request don't hash to the same slot: in an eventual database, scripts and MSETNX need \
+     that",
+);
+
+pub const NO_WATCH: Error = Error::fixed(
+    "ERR WATCH is refused in an eventual database: other nodes may write at the same moment. Use a database \
+     with a log",
+);
+
+pub const NO_LEVEL: Error = Error::fixed(
+    "ERR WITH DURABILITY is refused in an eventual database: a write waits for no other node. Use a database \
+     with a log",
+);
+
+/// Multi-key commands whose keys are independent, so they can be split across cores.
+const BY_KEY: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
+
+impl<H: Host> Runner<'_, H> {
+    /// Runs or forwards a command that [`Eventual::refusal`](super::Eventual::refusal) has let through.
+    ///
+    /// # Errors
+    /// The command cannot be split across cores.
+    #[inline]
+    pub fn execute(&mut self, client: &mut Client, request: Request<'_>) -> Result<Flow, Error> {
+        let Request { spec, args, .. } = request;
+        match self.target(spec, args) {
+            Target::Core(core) if core == self.state.core => self.run_here(client, request),
+            Target::Core(_) if !client.reads.has_capacity() => return Ok(Flow::Wait),
+            Target::Core(core) => self.forward(client, request, core),
+            Target::CrossSlot => return Err(CROSS_SLOT),
+            _ if client.has_remote() => return Ok(Flow::Wait),
+            several => {
+                // Only this core's part is timed.
+                let timing = self.host.start_nested(spec, args);
+                let scattered = match several {
+                    Target::Some(cores) => self.scatter_by_key(client, request, cores),
+                    _ => self.scatter_to_all(client, request),
+                };
+                let us = timing.end().map(|(ns, _)| ns / 1000);
+                self.host.log_slow(request, us, &client.session);
+                scattered?;
+            }
+        }
+        Ok(Flow::Continue)
+    }
+
+    #[inline]
+    fn target(&self, spec: &Spec, args: Args<'_>) -> Target {
+        let layout = self.state.layout;
+        let shards = layout.shards;
+        let core_of = |slot: u16| layout.core_of(shard_of(slot, shards));
+        if spec.is_single_key() {
+            return Target::Core(match shards {
+                1 => layout.core_of(0),
+                _ => core_of(slot_of(args.get(1))),
+            });
+        }
+        if let Route::ReadAll(combine) | Route::WriteAll(combine) = spec.route {
+            return match combine {
+                Combine::Cursor => {
+                    let cursor = args.at(1).and_then(parse_int).unwrap_or(0);
+                    Target::Core(layout.core_of(cursor_shard(cursor as u64, shards)))
+                }
+                _ if shards == 1 => Target::Core(layout.core_of(0)),
+                _ => Target::All,
+            };
+        }
+        let mut slots = Vec::new();
+        spec.each_key(args, |at| slots.push(slot_of(args.get(at))));
+        let Some(first) = slots.first().copied() else {
+            return Target::Core(layout.core_of(0));
+        };
+        if slots.iter().all(|slot| *slot == first) {
+            return Target::Core(core_of(first));
+        }
+        match BY_KEY.contains(&spec.name) {
+            true if shards == 1 => Target::Core(layout.core_of(0)),
+            true => {
+                let cores: Vec<usize> = slots.into_iter().map(core_of).collect();
+                match cores.iter().all(|core| *core == cores[0]) {
+                    true => Target::Core(cores[0]),
+                    false => Target::Some(cores),
+                }
+            }
+            false => Target::CrossSlot,
+        }
+    }
+
+    /// Runs a command on this core's replica.
+    #[inline]
+    fn run_here(&mut self, client: &mut Client, request: Request<'_>) {
+        let Request { id, spec, args } = request;
+        let (caller, login) = (client.caller(self.state.core, id, 0), &client.session.login);
+        let command = replica::Request {
+            spec,
+            db: client.session.db,
+            args,
+            now_ms: self.state.now_ms(self.now_ms),
+            resp3: client.session.protocol == Protocol::Resp3,
+            user: login.user().filter(|_| !login.is_unrestricted()).cloned(),
+            is_memory_full: self.state.is_out_of_memory(),
+        };
+        let Some(replica) = &mut self.state.replica else {
+            return;
+        };
+        let (timing, mut error) = (self.host.start_nested(spec, args), None);
+        self.host.set_caller(&caller);
+        replica.run(command, self.catalog, &mut self.host, |_, reply| {
+            if let Reply::Error(message) = reply {
+                error = Some(message.0.clone());
+            }
+            client.reply(reply);
+        });
+        let us = self
+            .host
+            .record_command(spec, args, &caller, timing, error.as_deref());
+        self.host.log_slow(request, us, &client.session);
+    }
+
+    /// Queues a command for another core.
+    fn forward(&mut self, client: &mut Client, request: Request<'_>, core: usize) {
+        client.reads.start();
+        let seq = client.await_remote();
+        let caller = client.caller(self.state.core, request.id, seq);
+        let out = &mut self.state.outbox[core];
+        let command = (request.spec.id, mutation::MANY, client.session.db);
+        write_command(
+            client,
+            self.catalog,
+            &mut out.commands,
+            command,
+            request.args,
+        );
+        out.callers.push(caller);
+    }
+
+    /// Runs the commands of other cores until `is_out_of_time`, at least one. The rest stays for the next iteration.
+    pub fn run_inbox(
+        &mut self,
+        is_out_of_time: impl Fn(&H) -> bool,
+        mut reply: impl FnMut(&mut H, &Caller, &Reply<'_>),
+    ) {
+        while let Some(batch) = self.state.inbox.pop_front() {
+            let mut commands = &batch.commands[..];
+            for (at, caller) in batch.callers.iter().enumerate() {
+                if at > 0 && is_out_of_time(&self.host) {
+                    return self.state.inbox.push_front(Commands {
+                        callers: batch.callers[at..].to_vec(),
+                        commands: commands.to_vec(),
+                    });
+                }
+                let length = mutation::head(commands).map_or(commands.len(), |head| head.length);
+                let (command, rest) = commands.split_at(length);
+                commands = rest;
+                let result = self.run_encoded(command, caller, true);
+                reply(&mut self.host, caller, &result);
+            }
+        }
+    }
+
+    /// Serves a request that a core has scattered.
+    pub fn serve(&mut self, request: &ReplicaRequest) -> ReplicaResponse {
+        match request {
+            ReplicaRequest::Part(command, caller) => {
+                ReplicaResponse::Part(self.state.core, self.run_encoded(command, caller, false))
+            }
+            ReplicaRequest::Peer(sync_request) => {
+                ReplicaResponse::Peer(self.serve_sync_request(sync_request))
+            }
+        }
+    }
+
+    /// Runs a mutation on this core's replica. `is_unsplit`: no other core has a part of the command.
+    fn run_encoded(&mut self, command: &[u8], caller: &Caller, is_unsplit: bool) -> Reply<'static> {
+        let mut spans = Vec::new();
+        let found = mutation::head(command).and_then(|head| {
+            let args = mutation::args(command, head, &mut spans)?;
+            Some((head, by_id(head.id)?, args))
+        });
+        let now_ms = self.state.now_ms(self.now_ms);
+        let is_memory_full = self.state.is_out_of_memory();
+        let (Some((head, spec, args)), Some(replica)) = (found, &mut self.state.replica) else {
+            return Reply::Error(Error::fixed("ERR this core has no part of the database"));
+        };
+        let floor = floor_in(spec, args);
+        let args = if floor.is_some() { no_args() } else { args };
+        let request = replica::Request {
+            spec,
+            db: head.db,
+            args,
+            now_ms,
+            resp3: caller.protocol == Protocol::Resp3,
+            user: mutation::user(command, head).map(|name| user_or_deny_all(self.catalog, name)),
+            is_memory_full,
+        };
+        let (timing, mut result) = (self.host.start_nested(spec, args), Reply::Null);
+        self.host.set_caller(caller);
+        let on_reply = |_: &mut H, reply: &Reply<'_>| result = reply.clone().into_owned();
+        match floor {
+            Some(floor) => {
+                replica.run_flush(request, floor, self.catalog, &mut self.host, on_reply)
+            }
+            None => replica.run(request, self.catalog, &mut self.host, on_reply),
+        }
+        let error = match &result {
+            Reply::Error(error) => Some(&*error.0),
+            _ => None,
+        };
+        let us = self.host.record_command(spec, args, caller, timing, error);
+        self.host
+            .log_slow_remote(spec, args, us.filter(|_| is_unsplit), caller);
+        result
+    }
+
+    /// Runs a keyless command on every shard.
+    fn scatter_to_all(&mut self, client: &mut Client, request: Request<'_>) -> Result<(), Error> {
+        let Request { id, spec, args } = request;
+        let (Route::ReadAll(combine) | Route::WriteAll(combine)) = spec.route else {
+            return Ok(());
+        };
+        let mut command = Vec::new();
+        if spec.writes() {
+            let is_known = args.len() == 1 || args.is(1, "async") || args.is(1, "sync");
+            if !is_known || args.len() > 2 {
+                return Err(Error::SYNTAX);
+            }
+            command = self.flush_command(spec, client.session.db);
+        } else {
+            let header = (spec.id, mutation::MANY, client.session.db);
+            write_command(client, self.catalog, &mut command, header, args);
+        }
+        let layout = self.state.layout;
+        let parts = (0..layout.shards).map(|shard| (layout.core_of(shard), command.clone()));
+        self.scatter(client, id, Join::Combined(combine), parts.collect());
+        Ok(())
+    }
+
+    /// Splits a command by the `cores` of its keys.
+    fn scatter_by_key(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        cores: Vec<usize>,
+    ) -> Result<(), Error> {
+        let Request { id, spec, args } = request;
+        let step = if spec.name == "mset" { 2 } else { 1 };
+        if !(args.len() - 1).is_multiple_of(step) {
+            return Err(Error::arity(spec.name));
+        }
+        let mut targets = cores.clone();
+        targets.sort_unstable();
+        targets.dedup();
+        let part = |core: &usize| {
+            let keys = cores.iter().enumerate().filter(|(_, one)| *one == core);
+            let words = keys.flat_map(|(at, _)| args.iter_from(1 + at * step).take(step));
+            let words: Vec<&[u8]> = words.collect();
+            let mut command = Vec::new();
+            let db = client.session.db;
+            mutation::write_slices(&mut command, spec.id, mutation::MANY, db, &words);
+            (*core, command)
+        };
+        let parts = targets.iter().map(part).collect();
+        let join = match spec.name {
+            "mget" => Join::ByKey(cores),
+            "mset" => Join::Combined(Combine::First),
+            _ => Join::Combined(Combine::Sum),
+        };
+        self.scatter(client, id, join, parts);
+        Ok(())
+    }
+
+    /// Sends two or more cores their parts. This core's runs at once, so that the client's next command follows it.
+    fn scatter(&mut self, client: &mut Client, id: u64, join: Join, parts: Vec<(usize, Vec<u8>)>) {
+        let seq = client.await_remote();
+        let caller = client.caller(self.state.core, id, seq);
+        let (mut local, mut requests) = (None, Vec::new());
+        for (core, command) in parts {
+            let request = ReplicaRequest::Part(command, caller);
+            match core == self.state.core {
+                true => local = Some(request),
+                false => requests.push((core, request)),
+            }
+        }
+        let local = local.map(|request| self.serve(&request));
+        self.host.scatter((id, seq), join, local, requests);
+    }
+
+    /// Encodes a `FLUSHDB` with its floor, so that all shards use the same one.
+    fn flush_command(&self, flushdb: &Spec, db: u8) -> Vec<u8> {
+        let now_ms = self.state.now_ms(self.now_ms);
+        let floor = match &self.state.replica {
+            Some(replica) => replica.floor_at(db, now_ms),
+            None => Stamp::at(now_ms).last_of_ms(),
+        };
+        let (mut command, floor) = (Vec::new(), floor.0.to_le_bytes());
+        mutation::write_slices(&mut command, flushdb.id, mutation::MANY, db, &[&floor]);
+        command
+    }
+
+    /// `FLUSHALL`: flushes the eventual databases on every shard. The other databases are flushed through the log.
+    pub fn flush_all(&mut self) {
+        let Some(flushdb) = by_name(b"flushdb") else {
+            return;
+        };
+        let caller = Caller {
+            client: INTERNAL_CLIENT,
+            seq: 0,
+            core: Caller::core(self.state.core, false),
+            read: false,
+            ordered: false,
+            protocol: Protocol::Resp2,
+        };
+        let layout = self.state.layout;
+        for db in (0..16).filter(|db| self.state.has(*db)) {
+            let request = ReplicaRequest::Part(self.flush_command(flushdb, db), caller);
+            let requests = (0..layout.shards).map(|shard| (layout.core_of(shard), request.clone()));
+            let join = Join::Combined(Combine::First);
+            self.host
+                .scatter((INTERNAL_CLIENT, 0), join, None, requests.collect());
+        }
+    }
+}
+
+/// The floor encoded in a scattered `FLUSHDB`.
+fn floor_in(spec: &Spec, args: Args<'_>) -> Option<Stamp> {
+    if spec.has_keys() || spec.name != "flushdb" {
+        return None;
+    }
+    let floor = args.at(1)?.try_into().ok()?;
+    Some(Stamp(u64::from_le_bytes(floor)))
+}
+
+/// Empty arguments, for an internal command.
+pub fn no_args() -> Args<'static> {
+    static NAME: [Span; 1] = [Span { start: 0, end: 0 }];
+    Args::new(b"", &NAME)
+}

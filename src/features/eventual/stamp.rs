@@ -1,0 +1,62 @@
+//! Stamps: hybrid timestamps that order writes the same way on all nodes.
+
+/// 2020-01-01 in Unix ms. Earlier times are clamped to it.
+const EPOCH_MS: u64 = 1_577_836_800_000;
+
+/// Later times are clamped to this offset, about 270 years.
+const MS_MAX: u64 = (1 << 43) - 1;
+
+/// Milliseconds and a logical counter. A stamp is stored as the entry's version, in the bits that fit inline
+/// (`data/keyspace/entry/shape.rs`): 16 ms map to one log index, and each ms has 256 stamps. A key that is written more
+/// often runs slightly ahead of the clock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Stamp(pub u64);
+
+impl Stamp {
+    /// Greater than any stamp that a clock produces.
+    pub const END: Stamp = Stamp(1 << 63);
+
+    /// The first stamp of a Unix millisecond.
+    #[inline]
+    pub fn at(ms: u64) -> Stamp {
+        let ms = ms.saturating_sub(EPOCH_MS).min(MS_MAX);
+        Stamp((ms >> 4) << 24 | (ms & 15) << 8)
+    }
+
+    /// The last stamp of the same millisecond, unless this stamp has run ahead of the clock.
+    pub fn last_of_ms(self) -> Stamp {
+        Stamp(self.0 | 255)
+    }
+
+    /// A stamp about one second later.
+    pub fn plus_one_second(self) -> Stamp {
+        Stamp(self.0 + ((1000 / 16) << 24))
+    }
+
+    /// The next higher stamp.
+    #[inline]
+    pub fn next(self) -> Stamp {
+        Stamp(self.0 + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stamps_increase_with_time() {
+        let now_ms = 1_800_000_000_000;
+        let mut last = Stamp::default();
+        for ms in (0..100).chain(now_ms..now_ms + 100).chain([u64::MAX]) {
+            let stamp = Stamp::at(ms);
+            assert!(stamp >= last && stamp.next() > stamp && stamp < Stamp::END);
+            assert!(ms <= now_ms || stamp > last, "{ms}");
+            assert!(!(now_ms..MS_MAX).contains(&ms) || stamp.last_of_ms() < Stamp::at(ms + 1));
+            last = stamp;
+        }
+        // One millisecond holds 256 stamps.
+        let many = (0..255).fold(Stamp::at(now_ms), |stamp, _| stamp.next());
+        assert!(many < Stamp::at(now_ms + 1));
+    }
+}

@@ -1,0 +1,243 @@
+//! Anti-entropy: two nodes compare their keys slice by slice, in scan order, and exchange what differs.
+
+use std::cmp::Ordering;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::clock;
+use crate::base::limits::{
+    EVENTUAL_BYTES_PER_MS, EVENTUAL_CALL_BYTES_SOFT, EVENTUAL_COMPARE_MS,
+    EVENTUAL_COMPARE_RETRY_MS, EVENTUAL_SLICE_KEYS, EVENTUAL_SLICE_PAUSE_MS,
+};
+use crate::data::keyspace::OrderSlice;
+use crate::features::eventual::{Item, Stamp, SyncRequest, items};
+use crate::rt;
+
+use super::exchange::{COMPARE, END, Exchange, FETCH, MERGE, put_position};
+use super::peer::Peer;
+
+/// At most 2^20 slices, each then holding only a key or two.
+const PREFIX_BITS_MAX: u8 = 20;
+
+/// Diffs two sorted lists. Returns the keys to fetch from the peer and the keys to send to it.
+fn differences(ours: &[Item], theirs: &[Item]) -> (Vec<Item>, Vec<Item>) {
+    let (mut to_fetch, mut to_send) = (Vec::new(), Vec::new());
+    let (mut ours, mut theirs) = (ours.iter().peekable(), theirs.iter().peekable());
+    loop {
+        let order = match (ours.peek(), theirs.peek()) {
+            (None, None) => return (to_fetch, to_send),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(one), Some(other)) => (one.db, one.position).cmp(&(other.db, other.position)),
+        };
+        match order {
+            Ordering::Less => to_send.extend(ours.next()),
+            Ordering::Greater => to_fetch.extend(theirs.next()),
+            Ordering::Equal => {
+                if let (Some(one), Some(other)) = (ours.next(), theirs.next())
+                    && one.fingerprint != other.fingerprint
+                {
+                    // With equal write stamps, or a counter, each side may have changes that the other lacks.
+                    to_send.extend(one.should_send(other).then_some(one));
+                    to_fetch.extend(other.should_send(one).then_some(other));
+                }
+            }
+        }
+    }
+}
+
+/// Takes as many items as fit in one request. Returns their encoded positions and their records' total size.
+fn next_positions(items: &mut &[Item]) -> Option<(Bytes, usize)> {
+    let (mut positions, mut bytes) = (BytesMut::new(), 0);
+    while let Some((item, rest)) = items.split_first()
+        && (positions.is_empty() || bytes + item.bytes as usize <= EVENTUAL_CALL_BYTES_SOFT)
+    {
+        put_position(&mut positions, item.db, item.position);
+        bytes += item.bytes as usize;
+        *items = rest;
+    }
+    (!positions.is_empty()).then(|| (positions.freeze(), bytes))
+}
+
+/// Merges the cores' lists into one sorted list, and computes its digest.
+fn sorted(lists: &[Vec<u8>]) -> (Vec<Item>, u64) {
+    let mut all: Vec<Item> = lists.iter().flat_map(|list| items(list)).collect();
+    all.sort_unstable();
+    let mut fingerprints = Vec::with_capacity(all.len() * 16);
+    for item in &all {
+        fingerprints.extend_from_slice(&item.position.to_le_bytes());
+        fingerprints.extend_from_slice(&item.fingerprint.to_le_bytes());
+    }
+    (all, xxh3_64(&fingerprints))
+}
+
+impl Exchange {
+    /// Starts anti-entropy with the least recently compared peer that is due, if any.
+    pub(super) fn compare_when_due(self: &Rc<Self>, peers: &[Rc<Peer>], now_ms: u64) {
+        let since = |ms: u64| now_ms.saturating_sub(ms);
+        let is_due = |peer: &&Rc<Peer>| {
+            // During the initial sync, only a peer that has the data can help.
+            let may_help = !self.is_loading.get() || !peer.is_loading.get();
+            let is_late = since(peer.compared_ms.get()) >= EVENTUAL_COMPARE_MS;
+            let is_needed = peer.has_gap.get() || is_late || peer.compared_ms.get() == 0;
+            peer.is_reachable(now_ms)
+                && may_help
+                && is_needed
+                && since(peer.tried_ms.get()) >= EVENTUAL_COMPARE_RETRY_MS
+        };
+        let next = peers.iter().filter(is_due);
+        let Some(peer) = next.min_by_key(|peer| peer.compared_ms.get()).cloned() else {
+            return;
+        };
+        if self.is_comparing.replace(true) {
+            return;
+        }
+        let exchange = self.clone();
+        rt::spawn(async move {
+            peer.tried_ms.set(clock::monotonic_ms());
+            let is_urgent = peer.has_gap.replace(false) || exchange.is_loading.get();
+            if exchange.compare(&peer, is_urgent).await.is_none() {
+                peer.has_gap.set(true);
+            }
+            exchange.is_comparing.set(false);
+        });
+    }
+
+    /// Compares all keys with a peer. Returns `None` if the comparison did not complete.
+    async fn compare(&self, peer: &Peer, is_urgent: bool) -> Option<()> {
+        let (started_ms, theirs) = (clock::monotonic_ms(), peer.purged_up_to.get());
+        let since = self.purged_up_to.get().max(theirs);
+        // Start with the smallest slices, and adapt their size to the key counts found.
+        let (mut start, mut prefix_bits) = (Some(0), PREFIX_BITS_MAX);
+        while let Some(at) = start {
+            let slice = OrderSlice::starting_at(at, prefix_bits);
+            let (keys, bytes) = self.compare_slice(peer, slice, since).await?;
+            start = slice.end();
+            if keys > 2 * EVENTUAL_SLICE_KEYS {
+                prefix_bits = (prefix_bits + 1).min(PREFIX_BITS_MAX);
+            } else if keys < EVENTUAL_SLICE_KEYS / 2 {
+                prefix_bits = prefix_bits.saturating_sub(1);
+            }
+            let pause_ms = match is_urgent {
+                true => 0,
+                false => EVENTUAL_SLICE_PAUSE_MS,
+            };
+            throttle(pause_ms, bytes).await;
+        }
+        let took_ms = clock::monotonic_ms().saturating_sub(started_ms);
+        self.call(peer, END, &took_ms.to_le_bytes()).await?;
+        peer.compared_ms.set(started_ms);
+        // This node now has all of the peer's data, so it can adopt the peer's purge stamp.
+        self.purged_up_to.set(self.purged_up_to.get().max(theirs));
+        if self.is_loading.replace(false) {
+            tracing::info!(
+                "eventual databases: initial sync from node {} complete",
+                peer.id
+            );
+        }
+        Some(())
+    }
+
+    /// Returns the slice's key count and the bytes transferred.
+    async fn compare_slice(
+        &self,
+        peer: &Peer,
+        slice: OrderSlice,
+        since: Stamp,
+    ) -> Option<(usize, usize)> {
+        let (ours, digest) = sorted(&self.query_cores(SyncRequest::List(slice, since)).await?);
+        let mut request = Vec::new();
+        for number in [slice.code(), since.0, digest] {
+            request.extend_from_slice(&number.to_le_bytes());
+        }
+        let response = self.call(peer, COMPARE, &request).await?;
+        let Some((1, list)) = response.split_first() else {
+            return Some((ours.len(), 0));
+        };
+        let (theirs, _) = sorted(&[list.to_vec()]);
+        let (to_fetch, to_send) = differences(&ours, &theirs);
+        let (mut to_fetch, mut to_send, mut all) = (&to_fetch[..], &to_send[..], 0);
+        // Send first, because merging the peer's records may change the local ones.
+        while let Some((positions, bytes)) = next_positions(&mut to_send) {
+            let records = self
+                .query_cores(SyncRequest::Fetch(positions))
+                .await?
+                .concat();
+            self.call(peer, MERGE, &records).await?;
+            throttle(0, bytes).await;
+            all += bytes;
+        }
+        while let Some((positions, bytes)) = next_positions(&mut to_fetch) {
+            let records = self.call(peer, FETCH, &positions).await?;
+            self.query_cores(SyncRequest::Merge(records)).await?;
+            throttle(0, bytes).await;
+            all += bytes;
+        }
+        Some((ours.len().max(theirs.len()), all + list.len()))
+    }
+
+    /// Serves `COMPARE`: lists the local slice if its digest differs from the peer's.
+    pub(super) async fn serve_compare(&self, mut request: Bytes) -> Option<Vec<u8>> {
+        let slice = OrderSlice::of_code(request.try_get_u64_le().ok()?)?;
+        let since = Stamp(request.try_get_u64_le().ok()?);
+        let theirs = request.try_get_u64_le().ok()?;
+        let lists = self.query_cores(SyncRequest::List(slice, since)).await?;
+        let (_, digest) = sorted(&lists);
+        if digest == theirs {
+            return Some(vec![0]);
+        }
+        let mut response = vec![1];
+        lists
+            .iter()
+            .for_each(|list| response.extend_from_slice(list));
+        Some(response)
+    }
+
+    /// Serves `END`: records that a peer has completed a comparison with this node.
+    pub(super) fn serve_end(&self, peer: Option<&Peer>, took: &Bytes) -> Option<Vec<u8>> {
+        let took_ms = u64::from_le_bytes(*took.first_chunk()?);
+        if let Some(peer) = peer {
+            let started_ms = clock::monotonic_ms().saturating_sub(took_ms);
+            peer.compared_ms.set(peer.compared_ms.get().max(started_ms));
+        }
+        Some(Vec::new())
+    }
+}
+
+/// Sleeps for `pause_ms` plus the time that the rate limit allots to `bytes`.
+async fn throttle(pause_ms: u64, bytes: usize) {
+    let ms = pause_ms + (bytes / EVENTUAL_BYTES_PER_MS) as u64;
+    if ms > 0 {
+        rt::sleep(Duration::from_millis(ms)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differing_keys_are_sent_to_the_side_that_lacks_them() {
+        let item = |position: u64, written: u64, fingerprint: u64| Item {
+            db: 14,
+            position,
+            written: Stamp(written),
+            fingerprint,
+            bytes: 200_000,
+        };
+        let ours = [item(1, 1, 1), item(2, 1, 1), item(3, 5, 2), item(4, 5, 1)];
+        let theirs = [item(2, 1, 1), item(3, 4, 1), item(4, 5, 2), item(9, 1, 1)];
+        let (to_fetch, to_send) = differences(&ours, &theirs);
+        let positions = |items: &[Item]| items.iter().map(|one| one.position).collect::<Vec<_>>();
+        assert_eq!(
+            (positions(&to_fetch), positions(&to_send)),
+            (vec![4, 9], vec![1, 3, 4])
+        );
+        let mut rest = &to_send[..];
+        let calls = std::iter::from_fn(|| next_positions(&mut rest));
+        assert_eq!(calls.count(), 3);
+    }
+}

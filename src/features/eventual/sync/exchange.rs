@@ -1,0 +1,370 @@
+//! This node's part in the sync: it pushes changes, tracks the peers' clocks, and decides when the initial sync is done.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+
+use crate::base::clock;
+use crate::base::limits::{
+    EVENTUAL_HEARTBEAT_MS, EVENTUAL_INITIAL_SYNC_TIMEOUT_MS, EVENTUAL_SKEW_WARN_MS,
+    EVENTUAL_TOMBSTONES_MAX, EVENTUAL_UNREACHABLE_MS_MAX,
+};
+use crate::features::eventual::{Stamp, SyncRequest};
+use crate::raft::{Group, Transport};
+use crate::rt::{self, Parker};
+
+use super::clocks::{Offset, median};
+use super::peer::{Peer, SyncHeader};
+
+/// The first byte of every sync request between nodes.
+pub const EVENTUAL: u8 = 72;
+
+pub(super) const MERGE: u8 = 1;
+pub(super) const COMPARE: u8 = 2;
+pub(super) const FETCH: u8 = 3;
+pub(super) const END: u8 = 4;
+
+/// Requests for all local cores, each with a channel that takes one response per core.
+pub type PendingRequests = Vec<(SyncRequest, oneshot::Sender<Vec<Vec<u8>>>)>;
+
+/// The sync state that the Raft core broadcasts to all cores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SyncStatus {
+    /// The cluster's time minus the steady clock, in ms.
+    pub offset: Offset,
+    pub has_peers: bool,
+    /// The initial sync is not complete.
+    pub is_loading: bool,
+    /// A peer is out of memory.
+    pub is_full: bool,
+    /// This node has purged tombstones up to `purged_up_to`, and some node up to `purge_horizon`.
+    pub purged_up_to: Stamp,
+    pub purge_horizon: Stamp,
+    /// Tombstones created before this time (steady clock) may be purged.
+    pub purge_before_ms: u64,
+}
+
+pub struct Exchange {
+    pub(super) group: Group,
+    pub(super) transport: Transport,
+    parker: Parker,
+    pub(super) peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
+    /// The log index of the membership that `peers` reflects.
+    membership: Cell<Option<u64>>,
+    requests: RefCell<PendingRequests>,
+    is_enabled: Cell<bool>,
+    /// When `is_enabled` last changed, on the steady clock.
+    enabled_ms: Cell<u64>,
+    pub(super) is_loading: Cell<bool>,
+    pub(super) is_comparing: Cell<bool>,
+    pub(super) purged_up_to: Cell<Stamp>,
+    /// For each core: its tombstone count, and whether it is out of memory.
+    cores: RefCell<BTreeMap<usize, (usize, bool)>>,
+    /// Advances while there are too many tombstones. Older ones are purged even if a peer has missed them.
+    forced_purge_ms: Cell<u64>,
+    skew_logged: Cell<bool>,
+}
+
+impl Exchange {
+    pub fn new(group: Group, transport: Transport, parker: Parker) -> Exchange {
+        Exchange {
+            group,
+            transport,
+            parker,
+            peers: RefCell::default(),
+            membership: Cell::new(None),
+            requests: RefCell::default(),
+            is_enabled: Cell::new(false),
+            enabled_ms: Cell::new(0),
+            is_loading: Cell::new(true),
+            is_comparing: Cell::new(false),
+            purged_up_to: Cell::default(),
+            cores: RefCell::default(),
+            forced_purge_ms: Cell::new(0),
+            skew_logged: Cell::new(false),
+        }
+    }
+
+    /// Sets whether any database is eventual. A change restarts the initial sync.
+    pub fn set_enabled(&self, is_enabled: bool) {
+        if self.is_enabled.replace(is_enabled) != is_enabled {
+            self.enabled_ms.set(clock::monotonic_ms());
+            self.is_loading.set(true);
+        }
+    }
+
+    /// Takes the pending requests for the local cores. Queuing one wakes the main task.
+    pub fn take_requests(&self) -> PendingRequests {
+        self.requests.take()
+    }
+
+    pub fn has_requests(&self) -> bool {
+        !self.requests.borrow().is_empty()
+    }
+
+    /// Sends a request to every core. Returns `None` if the node is shutting down.
+    pub(super) async fn query_cores(&self, request: SyncRequest) -> Option<Vec<Vec<u8>>> {
+        let (sender, receiver) = oneshot::channel();
+        self.requests.borrow_mut().push((request, sender));
+        self.parker.notify();
+        receiver.await.ok()
+    }
+
+    /// Records a core's purge stamp, tombstone count and out-of-memory flag.
+    pub fn record_core(&self, core: usize, purged_up_to: Stamp, stats: (usize, bool)) {
+        self.purged_up_to
+            .set(self.purged_up_to.get().max(purged_up_to));
+        self.cores.borrow_mut().insert(core, stats);
+    }
+
+    fn refresh_peers(&self) {
+        let membership = self.group.membership_index();
+        if self.membership.replace(membership) == membership {
+            return;
+        }
+        let state = self.group.state();
+        let others = state.members.into_iter().map(|one| one.member);
+        let others = others.filter(|one| one.id != state.node_id && !one.is_witness);
+        let mut peers = self.peers.borrow_mut();
+        let mut before = std::mem::take(&mut *peers);
+        for other in others {
+            let Ok(address) = other.address.parse() else {
+                continue;
+            };
+            let known = before.remove(&other.id);
+            let known = known.filter(|peer| peer.address == address);
+            let peer = known.unwrap_or_else(|| Rc::new(Peer::new(other.id, address)));
+            peers.insert(other.id, peer);
+        }
+    }
+
+    pub(super) fn peer_list(&self) -> Vec<Rc<Peer>> {
+        self.peers.borrow().values().cloned().collect()
+    }
+
+    /// Sends records to all members.
+    pub fn push(self: &Rc<Self>, records: &Bytes) {
+        for peer in self.peer_list() {
+            peer.enqueue(records.clone());
+            self.start_sender(&peer);
+        }
+    }
+
+    fn start_sender(self: &Rc<Self>, peer: &Rc<Peer>) {
+        if !peer.is_running.replace(true) {
+            rt::spawn(self.clone().run(peer.clone()));
+        }
+    }
+
+    /// Sends a peer's queued records until the queue is empty.
+    async fn run(self: Rc<Self>, peer: Rc<Peer>) {
+        let mut records = Vec::new();
+        while peer.next(&mut records).is_some() {
+            peer.sent_ms.set(clock::monotonic_ms());
+            let sent = self.call(&peer, MERGE, &records).await;
+            records.clear();
+            if sent.is_none() {
+                peer.drop_waiting();
+                break;
+            }
+        }
+        peer.is_running.set(false);
+    }
+
+    fn header(&self, kind: u8) -> SyncHeader {
+        SyncHeader {
+            kind,
+            now_ms: clock::now_ms(),
+            purged_up_to: self.purged_up_to.get(),
+            is_loading: self.is_loading.get(),
+            is_full: self.cores.borrow().values().any(|(_, is_full)| *is_full),
+        }
+    }
+
+    /// Sends a request to a peer. Returns `None` if it fails or is rejected.
+    pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
+        let mut request = vec![EVENTUAL];
+        self.header(kind).put(&mut request);
+        request.extend_from_slice(payload);
+        let response = self.transport.call_eventual(&peer.address, request.into());
+        let response = response.await.inspect_err(|error| {
+            tracing::debug!("eventual databases: {}: {error}", peer.address);
+        });
+        let mut response = response.ok()?;
+        let head = SyncHeader::read(&mut response).filter(|head| head.kind == 0)?;
+        peer.observe(&head);
+        Some(response)
+    }
+
+    /// Serves a peer's request.
+    pub fn serve(self: Rc<Self>, from: u64, mut call: Bytes) -> LocalBoxFuture<'static, Bytes> {
+        Box::pin(async move {
+            let head = SyncHeader::read(&mut call);
+            let peer = self.peers.borrow().get(&from).cloned();
+            if let (Some(peer), Some(head)) = (&peer, &head) {
+                peer.observe(head);
+            }
+            let served = match head.map(|head| head.kind).filter(|_| self.is_enabled.get()) {
+                Some(MERGE) => {
+                    let merged = self.query_cores(SyncRequest::Merge(call)).await;
+                    merged.map(|_| Vec::new())
+                }
+                Some(COMPARE) => self.serve_compare(call).await,
+                Some(FETCH) => {
+                    { self.query_cores(SyncRequest::Fetch(call)).await }.map(|all| all.concat())
+                }
+                Some(END) => self.serve_end(peer.as_deref(), &call),
+                _ => None,
+            };
+            let mut response = Vec::new();
+            // A nonzero kind means that the request was rejected.
+            self.header(if served.is_some() { 0 } else { u8::MAX })
+                .put(&mut response);
+            response.extend(served.unwrap_or_default());
+            response.into()
+        })
+    }
+
+    /// Runs about ten times a second: sends heartbeats, starts anti-entropy, and returns the status for the cores.
+    pub fn tick(self: &Rc<Self>) -> SyncStatus {
+        let now_ms = clock::monotonic_ms();
+        if !self.is_enabled.get() {
+            return SyncStatus::default();
+        }
+        self.refresh_peers();
+        let peers = self.peer_list();
+        for peer in &peers {
+            if now_ms.saturating_sub(peer.sent_ms.get()) >= EVENTUAL_HEARTBEAT_MS {
+                peer.enqueue(Bytes::new());
+                self.start_sender(peer);
+            }
+        }
+        self.check_initial_sync(&peers, now_ms);
+        self.compare_when_due(&peers, now_ms);
+        let purge_stamps = peers.iter().map(|peer| peer.purged_up_to.get());
+        SyncStatus {
+            offset: self.offset(&peers, now_ms),
+            has_peers: !self.group.status().is_single_node,
+            is_loading: self.is_loading.get(),
+            is_full: peers
+                .iter()
+                .any(|peer| peer.is_full.get() && peer.is_reachable(now_ms)),
+            purged_up_to: self.purged_up_to.get(),
+            purge_horizon: purge_stamps.fold(self.purged_up_to.get(), Stamp::max),
+            purge_before_ms: self.purge_before_ms(&peers, now_ms),
+        }
+    }
+
+    /// Returns the median of all clocks, and warns about skewed ones.
+    fn offset(&self, peers: &[Rc<Peer>], now_ms: u64) -> Offset {
+        let local = clock::now_ms() as Offset - now_ms as Offset;
+        let clocks = peers.iter().filter_map(|peer| peer.clock.get());
+        let middle = median(clocks.chain([local]).collect());
+        let check_skew = |name: &str, clock: Offset, is_logged: &Cell<bool>| {
+            let is_off = clock.abs_diff(middle) > EVENTUAL_SKEW_WARN_MS;
+            if is_off && !is_logged.replace(is_off) {
+                let by_s = (clock - middle) as f64 / 1000.0;
+                tracing::warn!(
+                    "clock skew detected: the clock of {name} is off by {by_s:.1} s; synchronize it"
+                );
+            }
+            is_logged.set(is_off);
+        };
+        check_skew("this node", local, &self.skew_logged);
+        for peer in peers {
+            if let Some(clock) = peer.clock.get() {
+                let name = format!("node {} ({})", peer.id, peer.address);
+                check_skew(&name, clock, &peer.skew_logged);
+            }
+        }
+        middle
+    }
+
+    /// Ends the initial sync if no peer has data, or none is reachable in time. Otherwise the first completed
+    /// comparison ends it ([`Exchange::compare_when_due`]).
+    fn check_initial_sync(&self, peers: &[Rc<Peer>], now_ms: u64) {
+        if !self.is_loading.get() {
+            return;
+        }
+        let waited_ms = now_ms.saturating_sub(self.enabled_ms.get());
+        let has_none = |peer: &Rc<Peer>| peer.last_seen_ms.get() > 0 && peer.is_loading.get();
+        let all_loading = !peers.is_empty() && peers.iter().all(has_none);
+        let is_late = waited_ms > EVENTUAL_INITIAL_SYNC_TIMEOUT_MS && !self.is_comparing.get();
+        if self.group.status().is_single_node || all_loading || is_late {
+            self.is_loading.set(false);
+        }
+    }
+
+    /// The steady-clock time before which tombstones may be purged.
+    fn purge_before_ms(&self, peers: &[Rc<Peer>], now_ms: u64) -> u64 {
+        if self.is_loading.get() {
+            return 0;
+        }
+        let compared = peers.iter().map(|peer| peer.compared_ms.get()).min();
+        let all_synced_ms = compared.unwrap_or(now_ms);
+        if !self.group.status().has_quorum {
+            return all_synced_ms;
+        }
+        let retention_start_ms = now_ms.saturating_sub(EVENTUAL_UNREACHABLE_MS_MAX);
+        let before_ms = all_synced_ms
+            .max(retention_start_ms)
+            .max(self.forced_purge_ms.get());
+        if self.tombstone_count() > EVENTUAL_TOMBSTONES_MAX {
+            let forced_ms = before_ms + now_ms.saturating_sub(before_ms) / 100;
+            self.forced_purge_ms.set(forced_ms);
+        }
+        before_ms
+    }
+
+    fn tombstone_count(&self) -> usize {
+        self.cores
+            .borrow()
+            .values()
+            .map(|(tombstones, _)| tombstones)
+            .sum()
+    }
+
+    /// The `INFO` fields for this node's sync and each peer.
+    pub fn info_fields(&self) -> Vec<(String, String)> {
+        let now_ms = clock::monotonic_ms();
+        let peers = self.peer_list();
+        let offset = self.offset(&peers, now_ms);
+        let local = clock::now_ms() as Offset - now_ms as Offset;
+        let ago_s = |ms: u64| match ms {
+            0 => -1,
+            ms => (now_ms.saturating_sub(ms) / 1000) as i64,
+        };
+        let mut fields = vec![
+            (
+                "eventual_loading".into(),
+                u8::from(self.is_loading.get()).to_string(),
+            ),
+            ("eventual_clock_off_ms".into(), (local - offset).to_string()),
+        ];
+        for (at, peer) in peers.iter().enumerate() {
+            let clock = peer.clock.get().map_or(0, |clock| clock - offset);
+            let value = format!(
+                "id={},address={},waiting_bytes={},complete={},full={},heard_s={},compared_s={},clock_off_ms={clock}",
+                peer.id,
+                peer.address,
+                peer.waiting_bytes(),
+                u8::from(!peer.has_gap.get()),
+                u8::from(peer.is_full.get()),
+                ago_s(peer.last_seen_ms.get()),
+                ago_s(peer.compared_ms.get()),
+            );
+            fields.push((format!("eventual_member{at}"), value));
+        }
+        fields
+    }
+}
+
+/// Appends a key's position in the format of [`SyncRequest::Fetch`].
+pub(super) fn put_position(out: &mut BytesMut, db: u8, position: u64) {
+    out.put_u8(db);
+    out.put_u64_le(position);
+}

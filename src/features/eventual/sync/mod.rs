@@ -1,0 +1,32 @@
+//! The sync of eventual databases between nodes, on the Raft core. Changes are pushed to every member, and
+//! anti-entropy repairs what was missed.
+//!
+//! A request starts with its kind (1 byte), the sender's clock (Unix ms, u64), the stamp up to which the sender has
+//! purged tombstones (u64), and a flag byte (1: initial sync pending, 2: out of memory). A response has the same
+//! header, with kind 0.
+//!
+//! | request kind | payload | response |
+//! |---|---|---|
+//! | 1 merge | records ([`record`](crate::features::eventual::record)) | |
+//! | 2 compare | slice u64, stamp u64 after which tombstones count, digest u64 of the slice | a list ([`items`]) if the digests differ |
+//! | 3 fetch | key positions, see [`SyncRequest::Fetch`] | records |
+//! | 4 end | duration of the full comparison, ms u64 | |
+//!
+//! Invariants
+//! - The queue for a node is bounded. What exceeds it is dropped, and anti-entropy repairs that once the node answers.
+//! - A tombstone is purged when every member has completed anti-entropy since the delete, or when a member has been
+//!   unreachable for a day and this node has a quorum. Without a quorum it is kept, so both sides of a partition merge
+//!   exactly, however long it lasted.
+//! - One pair compares at a time, at a bounded rate.
+//!
+//! `eventual/merging.rs` interprets the records, and `eventual/maintenance.rs` routes them to the cores.
+
+mod anti_entropy;
+mod clocks;
+mod exchange;
+mod peer;
+
+pub use exchange::{EVENTUAL, Exchange, SyncStatus};
+
+#[cfg(doc)]
+use crate::features::eventual::{SyncRequest, items};

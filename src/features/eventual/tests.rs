@@ -1,0 +1,539 @@
+//! Convergence tests: replicas with skewed clocks, whose messages are lost or delayed.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::base::clock;
+use crate::base::slot::{shard_of, slot_of};
+use crate::catalog::{Catalog, Change};
+use crate::command::{Listener, by_name};
+use crate::data::keyspace::{Events, OrderSlice};
+use crate::net::resp::{Args, OwnedArgs, Protocol, Span, encode};
+
+use super::replica::{Replica, Request};
+use super::*;
+
+const NOW_MS: u64 = 1_800_000_000_000;
+const HOUR_MS: i64 = 3_600_000;
+
+/// A node with some shards.
+struct Node {
+    replicas: Vec<Replica>,
+    clock_off_ms: i64,
+}
+
+struct TestCluster {
+    nodes: Vec<Node>,
+    now_ms: u64,
+    catalog: Catalog,
+}
+
+impl TestCluster {
+    fn new(shards: &[usize]) -> TestCluster {
+        let mut catalog = Catalog::default();
+        let setting = ("eventual-databases".to_string(), "0".to_string());
+        catalog
+            .apply_change(Change::of_settings(&[setting]))
+            .unwrap();
+        let node = |shards: &usize| {
+            let replica = |shard| {
+                let mut replica = Replica::new((shard, *shards), 7);
+                replica.set_databases(1);
+                replica.set_sync_status(true, Stamp::default(), Stamp::default());
+                replica
+            };
+            Node {
+                replicas: (0..*shards).map(replica).collect(),
+                clock_off_ms: 0,
+            }
+        };
+        TestCluster {
+            nodes: shards.iter().map(node).collect(),
+            now_ms: NOW_MS,
+            catalog,
+        }
+    }
+
+    fn clock_of(&self, node: usize) -> u64 {
+        self.now_ms
+            .saturating_add_signed(self.nodes[node].clock_off_ms)
+    }
+
+    fn run(&mut self, node: usize, line: &str) -> String {
+        self.run_with_listener(node, line, &mut ())
+    }
+
+    fn run_with_listener(
+        &mut self,
+        node: usize,
+        line: &str,
+        listener: &mut impl Listener,
+    ) -> String {
+        let words = OwnedArgs::new(line.split(' '));
+        let args = words.args();
+        let now_ms = self.clock_of(node);
+        let replicas = &mut self.nodes[node].replicas;
+        let key = args.at(1).unwrap_or_default();
+        let shard = shard_of(slot_of(key), replicas.len());
+        let request = Request {
+            spec: by_name(args.get(0)).unwrap(),
+            db: 0,
+            args,
+            now_ms,
+            resp3: false,
+            user: None,
+            is_memory_full: false,
+        };
+        let mut out = Vec::new();
+        replicas[shard].run(request, &self.catalog, listener, |_, reply| {
+            encode(reply, Protocol::Resp2, &mut out);
+        });
+        String::from_utf8(out).unwrap()
+    }
+
+    fn get(&mut self, node: usize, key: &str) -> Option<String> {
+        let reply = self.run(node, &format!("get {key}"));
+        let text = reply
+            .split("\r\n")
+            .nth(1)
+            .filter(|_| !reply.starts_with("$-1"));
+        text.map(String::from)
+    }
+
+    fn deliver(&mut self, to: usize, records: &[u8]) {
+        let now_ms = self.clock_of(to);
+        for replica in &mut self.nodes[to].replicas {
+            replica
+                .merge_records(records, now_ms, Events::NONE)
+                .unwrap();
+        }
+    }
+
+    /// Pushes each node's changes to the others, dropping a message when `is_lost` returns true.
+    fn push(&mut self, mut is_lost: impl FnMut() -> bool) {
+        for from in 0..self.nodes.len() {
+            let mut records = Vec::new();
+            for replica in &mut self.nodes[from].replicas {
+                replica.encode_floors(&mut records);
+                while replica.encode_changes(usize::MAX, &mut records) {}
+            }
+            for to in (0..self.nodes.len()).filter(|to| *to != from) {
+                if !is_lost() {
+                    self.deliver(to, &records);
+                }
+            }
+        }
+    }
+
+    fn items_of(&mut self, node: usize, since: Stamp) -> BTreeMap<u64, Item> {
+        let now_ms = self.clock_of(node);
+        let mut list = Vec::new();
+        for replica in &mut self.nodes[node].replicas {
+            replica.list(OrderSlice::ALL, since, now_ms, &mut list);
+        }
+        items(&list).map(|item| (item.position, item)).collect()
+    }
+
+    fn fetch(&self, node: usize, positions: impl Iterator<Item = u64>) -> Vec<u8> {
+        let (mut request, mut records) = (Vec::new(), Vec::new());
+        for position in positions {
+            request.push(0);
+            request.extend_from_slice(&position.to_le_bytes());
+        }
+        for replica in &self.nodes[node].replicas {
+            replica.fetch(&request, &mut records);
+        }
+        records
+    }
+
+    fn purged_up_to(&self, node: usize) -> Stamp {
+        let replicas = self.nodes[node].replicas.iter();
+        replicas.map(|one| one.purged_up_to).max().unwrap()
+    }
+
+    /// Runs anti-entropy between two nodes. Returns whether they differed.
+    fn compare(&mut self, one: usize, other: usize) -> bool {
+        let since = self.purged_up_to(one).max(self.purged_up_to(other));
+        let (ours, theirs) = (self.items_of(one, since), self.items_of(other, since));
+        let lacks = |mine: &BTreeMap<u64, Item>, item: &Item| {
+            let known = mine.get(&item.position);
+            known.is_none_or(|known| {
+                known.fingerprint != item.fingerprint && item.should_send(known)
+            })
+        };
+        let to_send: Vec<u64> = { ours.values() }
+            .filter(|item| lacks(&theirs, item))
+            .map(|item| item.position)
+            .collect();
+        let to_fetch: Vec<u64> = { theirs.values() }
+            .filter(|item| lacks(&ours, item))
+            .map(|item| item.position)
+            .collect();
+        let differs = !to_send.is_empty() || !to_fetch.is_empty();
+        let records = self.fetch(one, to_send.into_iter());
+        self.deliver(other, &records);
+        let records = self.fetch(other, to_fetch.into_iter());
+        self.deliver(one, &records);
+        differs
+    }
+
+    /// All pairs compare until nothing differs.
+    fn heal(&mut self) {
+        for _ in 0..20 {
+            self.push(|| false);
+            let mut differs = false;
+            for one in 0..self.nodes.len() {
+                for other in 0..one {
+                    differs |= self.compare(one, other);
+                }
+            }
+            if !differs {
+                return;
+            }
+        }
+        panic!("the replicas do not converge");
+    }
+
+    /// Removes the keys below a floor on all nodes.
+    fn sweep(&mut self) {
+        for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
+            while replica.sweep(self.now_ms, Events::NONE).1 {}
+        }
+    }
+
+    /// `FLUSHDB` on all shards of a node.
+    fn flush(&mut self, node: usize) {
+        let now_ms = self.clock_of(node);
+        let replicas = &mut self.nodes[node].replicas;
+        let floor = replicas[0].floor_at(0, now_ms);
+        for replica in replicas {
+            let request = Request {
+                spec: by_name(b"flushdb").unwrap(),
+                db: 0,
+                args: Args::new(b"flushdb", &[Span { start: 0, end: 7 }]),
+                now_ms,
+                resp3: false,
+                user: None,
+                is_memory_full: false,
+            };
+            replica.run_flush(request, floor, &self.catalog, &mut (), |(), _| {});
+        }
+    }
+
+    /// Purges all tombstones of a node.
+    fn purge_tombstones(&mut self, node: usize) {
+        let later_ms = self.now_ms + 2 * HOUR_MS as u64;
+        for replica in &mut self.nodes[node].replicas {
+            for _ in 0..20 {
+                replica.purge_tombstones(clock::monotonic_ms() + 10_000, later_ms);
+            }
+            assert_eq!(replica.stats().tombstones, 0);
+        }
+        // All nodes learn the purge horizon, and stamp new writes above it.
+        let purge_horizon = self.purged_up_to(node);
+        for replica in self.nodes.iter_mut().flat_map(|node| &mut node.replicas) {
+            replica.set_sync_status(true, Stamp::default(), purge_horizon);
+        }
+    }
+
+    /// A key's write stamp on a node.
+    fn written(&mut self, node: usize, key: &str) -> Stamp {
+        let position = self.nodes[0].replicas[0]
+            .hasher
+            .hash(key.as_bytes())
+            .sort_key();
+        let items = self.items_of(node, Stamp::default());
+        items
+            .get(&position)
+            .map_or_else(Stamp::default, |item| item.written)
+    }
+}
+
+#[test]
+fn overwrites_and_deletes_win_despite_clock_skew() {
+    let mut cluster = TestCluster::new(&[1, 2, 1]);
+    cluster.nodes[0].clock_off_ms = HOUR_MS;
+    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    cluster.run(0, "set key ahead");
+    cluster.heal();
+    cluster.run(1, "set key behind");
+    cluster.heal();
+    assert!((0..3).all(|node| cluster.get(node, "key") == Some("behind".into())));
+    for (key, is_purged) in [("known", false), ("forgotten", true)] {
+        cluster.run(2, &format!("set {key} there"));
+        cluster.heal();
+        // Node 2 is partitioned, and keeps the key while the others delete it.
+        cluster.run(1, &format!("del {key}"));
+        cluster.compare(0, 1);
+        assert_eq!(cluster.get(2, key), Some("there".into()));
+        if is_purged {
+            cluster.purge_tombstones(0);
+            cluster.purge_tombstones(1);
+        }
+        cluster.run(2, &format!("set new:{key} here"));
+        cluster.heal();
+        for node in 0..3 {
+            assert_eq!(cluster.get(node, key), None, "{key} on {node}");
+            assert!(cluster.get(node, &format!("new:{key}")).is_some());
+        }
+    }
+}
+
+#[test]
+fn flushdb_reaches_a_partitioned_node() {
+    let mut cluster = TestCluster::new(&[2, 1]);
+    (0..2000).for_each(|n| drop(cluster.run(n % 2, &format!("set k{n} v"))));
+    cluster.heal();
+    cluster.run(0, "set late v");
+    cluster.now_ms += 10;
+    cluster.nodes[1].clock_off_ms = -HOUR_MS;
+    assert_eq!(cluster.run(1, "flushdb"), "+OK\r\n");
+    cluster.run(1, "set new v");
+    cluster.heal();
+    cluster.sweep();
+    cluster.heal();
+    for node in 0..2 {
+        let present = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
+        assert_eq!(
+            (present.count(), cluster.get(node, "new").is_some()),
+            (0, true)
+        );
+    }
+}
+
+/// Writes after a flush survive, even if the shards' newest stamps differ widely.
+#[test]
+fn counters_created_after_a_flush_survive() {
+    for (from, to) in [(0, 1), (1, 0)] {
+        let mut cluster = TestCluster::new(&[4, 1]);
+        // Stamp some keys far ahead of the clock.
+        cluster.nodes[0].clock_off_ms = HOUR_MS;
+        (0..3).for_each(|n| drop(cluster.run(0, &format!("set ahead{n} v"))));
+        cluster.heal();
+        cluster.nodes[0].clock_off_ms = 0;
+        cluster.flush(from);
+        for n in 0..50 {
+            cluster.run(from, &format!("incr k{n}"));
+        }
+        // The other node has not received the flush yet.
+        cluster.now_ms += 1000;
+        (0..50).for_each(|n| drop(cluster.run(to, &format!("incr k{n}"))));
+        for _ in 0..2 {
+            cluster.heal();
+            cluster.sweep();
+        }
+        for node in 0..2 {
+            for n in 0..3 {
+                assert_eq!(cluster.get(node, &format!("ahead{n}")), None);
+            }
+            let present =
+                (0..50).filter(|n| cluster.get(node, &format!("k{n}")) == Some("2".into()));
+            assert_eq!(present.count(), 50, "{from}: {node}");
+        }
+    }
+}
+
+/// A write treats a key below the floor as missing, even before the sweep removes it.
+#[test]
+fn incr_of_a_flushed_key_starts_from_zero() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "incrby count 7");
+    cluster.run(0, "set key v");
+    cluster.heal();
+    cluster.now_ms += 10;
+    cluster.flush(0);
+    cluster.push(|| false);
+    assert_eq!(cluster.run(1, "expire key 100"), ":0\r\n");
+    assert_eq!(cluster.run(1, "incr count"), ":1\r\n");
+    cluster.sweep();
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "count") == Some("1".into())));
+}
+
+/// A partitioned node modifies keys after the others have deleted them and purged the tombstones.
+#[test]
+fn a_stale_node_does_not_resurrect_purged_keys() {
+    let mut cluster = TestCluster::new(&[1, 1, 1]);
+    cluster.run(0, "set key v");
+    cluster.run(0, "incrby hits 1000");
+    cluster.heal();
+    cluster.now_ms += 10;
+    cluster.run(1, "del key");
+    cluster.run(1, "del hits");
+    cluster.compare(0, 1);
+    cluster.purge_tombstones(0);
+    cluster.purge_tombstones(1);
+    cluster.now_ms += 10;
+    cluster.run(2, "expire key 100");
+    cluster.run(2, "incr hits");
+    cluster.run(0, "incr hits");
+    cluster.heal();
+    for node in 0..3 {
+        assert_eq!(cluster.get(node, "key"), None);
+        // Only the two increments after the delete count.
+        assert_eq!(cluster.get(node, "hits"), Some("2".into()), "{node}");
+    }
+}
+
+/// A node without peers keeps no tombstones, but its deletes still hold when a peer returns.
+#[test]
+fn deletes_made_without_peers_survive_a_rejoin() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "set key v");
+    cluster.heal();
+    cluster.nodes[0].replicas[0].set_sync_status(false, Stamp::default(), Stamp::default());
+    cluster.now_ms += 10;
+    cluster.run(0, "del key");
+    cluster.nodes[0].replicas[0].set_sync_status(true, Stamp::default(), Stamp::default());
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "key").is_none()));
+}
+
+#[test]
+fn keys_expire_on_all_nodes_and_the_last_expiry_change_wins() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    cluster.run(0, "set key v px 1000");
+    cluster.run(0, "incr count");
+    cluster.run(0, "pexpire count 1000");
+    cluster.heal();
+    cluster.run(1, "pexpire key 5000");
+    cluster.now_ms += 2000;
+    // Node 0 expires the key, while node 1 has extended it.
+    let expired = cluster.nodes[0].replicas[0].expire(cluster.now_ms, &mut 100, Events::ALL);
+    assert_eq!(expired.len(), 2);
+    assert_eq!(cluster.get(0, "key"), None);
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "key") == Some("v".into())));
+    // After the expiry, both nodes restart the counter.
+    (0..2).for_each(|node| drop(cluster.run(node, "incr count")));
+    cluster.heal();
+    assert!((0..2).all(|node| cluster.get(node, "count") == Some("2".into())));
+}
+
+#[test]
+fn eviction_removes_the_oldest_keys_on_all_nodes() {
+    let mut cluster = TestCluster::new(&[1, 1]);
+    for n in 0..2000 {
+        cluster.now_ms += 1;
+        cluster.run(n % 2, &format!("set k{n} v"));
+    }
+    cluster.heal();
+    let replica = &mut cluster.nodes[0].replicas[0];
+    let bytes = replica.stats().bytes as u64 / 8;
+    let (changes, freed) = replica.evict(bytes, false, cluster.now_ms, Events::ALL);
+    assert!(freed > 0 && changes.len() > 50 && replica.stats().tombstones == 0);
+    assert_eq!(replica.evict(bytes, true, cluster.now_ms, Events::ALL).1, 0);
+    cluster.heal();
+    cluster.sweep();
+    let present = |cluster: &mut TestCluster, node: usize| {
+        let keys = (0..2000).filter(|n| cluster.get(node, &format!("k{n}")).is_some());
+        keys.collect::<Vec<_>>()
+    };
+    let left = present(&mut cluster, 0);
+    assert_eq!(left, present(&mut cluster, 1));
+    assert!(left.iter().filter(|n| **n > 1000).count() > left.len() / 2);
+}
+
+/// All nodes write while clocks jump and messages are lost. After healing, every node has each key's newest write and
+/// each counter's full sum.
+#[test]
+fn replicas_converge_after_random_writes_skew_and_loss() {
+    for seed in 0..60u64 {
+        let mut rng_state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+        let mut random = move |bound: u64| {
+            rng_state = rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (rng_state >> 33) % bound
+        };
+        let mut cluster = TestCluster::new(&[1, 2, 3]);
+        let mut newest: HashMap<String, (Stamp, Option<String>)> = HashMap::new();
+        let mut sums: HashMap<String, i64> = HashMap::new();
+        for round in 0..8 {
+            // From a converged state, delete some counters and purge the tombstones on some nodes.
+            for n in 0..6 {
+                if random(3) == 0 {
+                    let key = format!("count{n}");
+                    cluster.run(random(3) as usize, &format!("del {key}"));
+                    sums.insert(key, 0);
+                }
+            }
+            cluster.heal();
+            (0..3).for_each(|node| {
+                if random(2) == 0 {
+                    cluster.purge_tombstones(node);
+                }
+            });
+            for _ in 0..60 {
+                cluster.now_ms += random(5);
+                let node = random(3) as usize;
+                match random(12) {
+                    0 => cluster.nodes[node].clock_off_ms = (random(3) as i64 - 1) * HOUR_MS,
+                    1 => cluster.push(|| random(2) == 0),
+                    2..5 => {
+                        let (key, by) = (format!("count{}", random(6)), random(9) as i64 - 4);
+                        cluster.run(node, &format!("incrby {key} {by}"));
+                        *sums.entry(key).or_default() += by;
+                    }
+                    5 => drop(cluster.run(node, &format!("incr mixed{}", random(3)))),
+                    6 => drop(cluster.run(node, &format!("set mixed{} {}", random(3), random(9)))),
+                    7 => drop(cluster.run(node, &format!("del mixed{}", random(3)))),
+                    kind => {
+                        let key = format!("key{}", random(9));
+                        let value = Some(format!("{seed}:{round}:{}", random(1 << 30)));
+                        let value = value.filter(|_| kind != 8);
+                        let request = match &value {
+                            Some(value) => format!("set {key} {value}"),
+                            None => format!("del {key}"),
+                        };
+                        if cluster.run(node, &request) != ":0\r\n" {
+                            let written = cluster.written(node, &key);
+                            let known = newest.entry(key).or_default();
+                            *known = known.clone().max((written, value));
+                        }
+                    }
+                }
+            }
+            cluster.heal();
+            for node in 0..3 {
+                for (key, (_, value)) in &newest {
+                    assert_eq!(
+                        cluster.get(node, key),
+                        *value,
+                        "{key} on {node}, seed {seed}"
+                    );
+                }
+                for (key, sum) in &sums {
+                    let found = cluster
+                        .get(node, key)
+                        .map_or(0, |text| text.parse().unwrap());
+                    assert_eq!(found, *sum, "{key} on {node}, seed {seed}, round {round}");
+                }
+                for key in ["mixed0", "mixed1", "mixed2"] {
+                    assert_eq!(
+                        cluster.get(node, key),
+                        cluster.get(0, key),
+                        "{key}, seed {seed}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// The listener of a node that has a Redis replica.
+struct PropagatingListener;
+
+impl Listener for PropagatingListener {
+    fn wanted_events(&self) -> Events {
+        Events::PROPAGATED
+    }
+}
+
+#[test]
+fn writes_are_not_buffered_for_redis_replicas() {
+    let mut cluster = TestCluster::new(&[1]);
+    for line in ["set a 1", "incr a", "del a"] {
+        cluster.run_with_listener(0, line, &mut PropagatingListener);
+    }
+    assert!(cluster.nodes[0].replicas[0].sink.propagated.is_empty());
+}

@@ -1,0 +1,178 @@
+//! `SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their variants.
+//!
+//! - A subscription changes only once the connection has all its replies, so no message precedes the confirmation of
+//!   `SUBSCRIBE` or follows that of `UNSUBSCRIBE`.
+//! - `PUBLISH` waits for the connection's earlier writes, since the message may announce them.
+
+use crate::base::clock;
+use crate::base::glob::Pattern;
+use crate::base::limits::SUBSCRIBE_REPLAY_WAIT_MS;
+use crate::client::{Client, Flow, Request, reply_now};
+use crate::command::session::{Role, SubscriptionUsage};
+use crate::data::acl::User;
+use crate::net::resp::{Error, Reply};
+
+use super::channel_counts::{NameFilter, Query};
+use super::exchange::{PubSub, PublishScope};
+use super::pending::Publisher;
+use super::subscriptions::Kind;
+
+impl PubSub {
+    /// `PUBLISH channel message`, `SPUBLISH shardchannel message`
+    pub fn publish_request(&mut self, client: &mut Client, request: Request<'_>) -> Flow {
+        let Request { id, spec, args } = request;
+        if client.has_ordered() || !self.has_capacity() {
+            return Flow::Wait;
+        }
+        let publisher = || Publisher::Client {
+            id,
+            seq: client.await_remote(),
+        };
+        match self.publish(spec, args, PublishScope::Cluster, Some(publisher)) {
+            Some(receivers) => reply_now(client, Ok(Reply::Int(receivers as i64))),
+            // The reply follows when the other cores and nodes have counted.
+            None => Flow::Continue,
+        }
+    }
+
+    /// `(P|S)SUBSCRIBE name ..`
+    ///
+    /// # Errors
+    /// A pattern is too complex; the names before it are subscribed.
+    pub fn subscribe(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        kind: Kind,
+    ) -> Result<Flow, Error> {
+        if !self.is_up_to_date(client) || self.awaits_replay_end(client) {
+            return Ok(Flow::Wait);
+        }
+        for name in request.args.iter_from(1) {
+            if self.subscriptions.subscribe(request.id, kind, name)? {
+                update_usage(client, kind, name, true);
+            }
+            confirm(client, request, kind, Reply::bulk(name));
+        }
+        Ok(Flow::Continue)
+    }
+
+    /// `(P|S)UNSUBSCRIBE [name ..]`
+    pub fn unsubscribe(&mut self, client: &mut Client, request: Request<'_>, kind: Kind) -> Flow {
+        if !self.is_up_to_date(client) {
+            return Flow::Wait;
+        }
+        let Request { id, args, .. } = request;
+        let all = match args.len() {
+            1 => self.subscriptions.names(id, kind),
+            _ => Vec::new(),
+        };
+        let named = args.iter_from(1).chain(all.iter().map(|name| &**name));
+        for name in named {
+            if self.subscriptions.unsubscribe(id, kind, name) {
+                update_usage(client, kind, name, false);
+            }
+            confirm(client, request, kind, Reply::bulk(name));
+        }
+        if args.len() == 1 && all.is_empty() {
+            confirm(client, request, kind, Reply::Null);
+        }
+        Flow::Continue
+    }
+
+    /// Whether a subscription has to wait until this node can tell replayed entries from new ones.
+    fn awaits_replay_end(&self, client: &mut Client) -> bool {
+        let progress = &self.progress;
+        if progress.knows_replay_end() {
+            return false;
+        }
+        let now_ms = clock::monotonic_ms();
+        let since_ms = *client.first_subscribe_ms.get_or_insert(now_ms);
+        let waits = now_ms - since_ms < SUBSCRIBE_REPLAY_WAIT_MS;
+        if !waits {
+            progress.admit_early_subscriber();
+        }
+        waits
+    }
+
+    /// Whether a connection may change its subscriptions: every reply and message for it is written.
+    pub fn is_up_to_date(&self, client: &Client) -> bool {
+        client.is_idle() && self.pushes.is_empty()
+    }
+
+    /// Whether `user` may have all subscriptions of connection `id`.
+    pub fn is_permitted(&self, id: u64, user: &User) -> bool {
+        let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
+        kinds.into_iter().all(|kind| {
+            self.subscriptions.names(id, kind).iter().all(|name| {
+                let mut selectors = user.selectors().iter();
+                selectors.any(|one| one.may_use_channel(name, kind == Kind::Pattern))
+            })
+        })
+    }
+}
+
+impl Query {
+    /// Parses a `PUBSUB` subcommand.
+    ///
+    /// # Errors
+    /// Too many arguments, or a pattern that is too complex.
+    pub fn of(request: Request<'_>) -> Result<Query, Error> {
+        let (name, args) = (request.spec.name, request.args);
+        let kind = match name {
+            "pubsub|numpat" => Kind::Pattern,
+            "pubsub|shardchannels" | "pubsub|shardnumsub" => Kind::Shard,
+            _ => Kind::Channel,
+        };
+        let filter = if name.ends_with("numsub") {
+            NameFilter::Named(args.iter_from(2).map(<[u8]>::to_vec).collect())
+        } else if args.len() > 3 {
+            let name = String::from_utf8_lossy(args.get(1));
+            return Err(Error::new(format!(
+                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
+            )));
+        } else if let Some(pattern) = args.at(2) {
+            Pattern::new(pattern, false)?;
+            NameFilter::Matching(pattern.to_vec())
+        } else {
+            NameFilter::All
+        };
+        Ok(Query { kind, filter })
+    }
+}
+
+/// Updates a connection's counts and role after a subscription was added or removed.
+fn update_usage(client: &mut Client, kind: Kind, name: &[u8], is_added: bool) {
+    let session = &mut client.session;
+    let usage = &mut session.subscriptions;
+    let count = match kind {
+        Kind::Channel => &mut usage.channels,
+        Kind::Pattern => &mut usage.patterns,
+        Kind::Shard => &mut usage.shard_channels,
+    };
+    if is_added {
+        *count += 1;
+        usage.bytes += SubscriptionUsage::bytes_of(name);
+    } else {
+        *count -= 1;
+        usage.bytes -= SubscriptionUsage::bytes_of(name);
+    }
+    if !matches!(session.role, Role::Monitor | Role::Replica) {
+        session.role = match usage.is_any() {
+            true => Role::Subscriber,
+            false => Role::Normal,
+        };
+    }
+    client.needs_cleanup = true;
+}
+
+/// Sends the confirmation of a subscription change, with the new count.
+fn confirm(client: &mut Client, request: Request<'_>, kind: Kind, name: Reply<'_>) {
+    let usage = &client.session.subscriptions;
+    let count = match kind {
+        Kind::Shard => usage.shard_channels,
+        _ => usage.channels + usage.patterns,
+    };
+    let command = Reply::bulk(request.spec.name.as_bytes());
+    client.confirm(&Reply::Push(vec![command, name, Reply::count(count)]));
+}

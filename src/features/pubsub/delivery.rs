@@ -1,0 +1,171 @@
+//! Moves messages between cores, to and from the relay, and into the subscribers' output buffers.
+
+use std::sync::Arc;
+
+use crate::base::metrics::Counters;
+use crate::client::Clients;
+use crate::net::resp::encode_int;
+use crate::rt::mesh::Outbox;
+
+use super::channel_counts::Query;
+use super::exchange::{PubSub, take};
+use super::gap::Gap;
+use super::pending::{PeerBatch, Publisher};
+use super::progress::Age;
+use super::published::{PublishAck, Published};
+use super::relay::PeerResponder;
+
+/// Pub/sub traffic between two cores.
+pub enum Message {
+    /// Messages for the receiver's subscribers.
+    Published(Box<Published>),
+    /// To the Raft core: messages for the other nodes.
+    ForPeers(Box<Published>),
+    /// How many subscribers got what the receiver published.
+    Ack(Box<PublishAck>),
+    /// Messages were dropped after those that the sender has sent so far.
+    Gap(Arc<Gap>),
+}
+
+impl PubSub {
+    /// Handles a message of core `from`.
+    pub fn receive(
+        &mut self,
+        from: usize,
+        message: Message,
+        clients: &mut impl Clients,
+        out: &mut impl Outbox<Message>,
+    ) {
+        match message {
+            Message::Published(published) => {
+                out.send(
+                    from,
+                    Message::Ack(self.receive_from_core(&published).into()),
+                );
+            }
+            Message::ForPeers(published) => self.relay(from, *published, out),
+            Message::Ack(ack) => self.on_ack(&ack, |publisher, count| match publisher {
+                Publisher::Client { id, seq } => {
+                    if let Some(client) = clients.client(id) {
+                        client.complete(seq, false, &mut |out| encode_int(count as i64, out));
+                    }
+                }
+                Publisher::Peer { batch, index } => batch.set_count(index, count),
+            }),
+            Message::Gap(gap) => self.close_gap(&gap),
+        }
+    }
+
+    /// Raft core: sends what `core` published to the other nodes.
+    fn relay(&mut self, core: usize, published: Published, out: &mut impl Outbox<Message>) {
+        if let Some(relay) = &self.relay {
+            return relay.publish(core, published);
+        }
+        let numbers = published.numbers.iter().filter(|number| **number > 0);
+        let ack = PublishAck {
+            counts: numbers.map(|number| (*number, 0)).collect(),
+            peer_bytes: published.commands.len(),
+            ..PublishAck::default()
+        };
+        out.send(core, Message::Ack(ack.into()));
+    }
+
+    /// Raft core: handles anything that other nodes have sent. Returns their `PUBSUB` queries, which need responses
+    /// from all cores.
+    #[inline]
+    pub fn receive_from_peers(
+        &mut self,
+        out: &mut impl Outbox<Message>,
+    ) -> Option<Vec<(Query, PeerResponder)>> {
+        let inbox = self
+            .relay
+            .as_ref()
+            .filter(|relay| relay.has_work())?
+            .take_inbox();
+        for (core, ack) in inbox.outcomes.acks {
+            out.send(core, Message::Ack(ack.into()));
+        }
+        self.dropped += inbox.outcomes.dropped;
+        for gap in inbox.gaps {
+            self.announce_gap(gap, out);
+        }
+        for (commands, response) in inbox.published {
+            // A malformed batch gets no response: its sender uses a different protocol.
+            if let Some(messages) = PeerBatch::messages_in(&commands) {
+                self.receive_peer_batch(&commands, &PeerBatch::new(messages, response));
+            }
+        }
+        Some(inbox.queries)
+    }
+
+    /// Sends what this iteration published for the other nodes.
+    #[inline]
+    pub fn send_to_peers(&mut self, out: &mut impl Outbox<Message>) {
+        for published in self.take_for_peers().into_iter().flatten() {
+            match self.core == self.raft_core {
+                true => self.relay(self.core, published, out),
+                false => out.send(self.raft_core, Message::ForPeers(published.into())),
+            }
+        }
+    }
+
+    /// Sends what this iteration published for the other cores. [`PubSub::flushed`] must follow.
+    pub fn send_to_cores(&mut self, out: &mut impl Outbox<Message>) {
+        if let Some(gap) = self.gap.take() {
+            self.announce_gap(gap, out);
+        }
+        for (core, published) in self.cores.iter_mut().enumerate() {
+            if let Some(published) = take(published) {
+                out.send(core, Message::Published(published.into()));
+            }
+        }
+    }
+
+    /// A snapshot has replaced the entries up to `index`: what they published is lost on this node.
+    pub fn skipped(&mut self, index: u64, out: &mut impl Outbox<Message>) {
+        if self.progress.age(index, u64::MAX) != Age::Replayed {
+            self.announce_gap(Gap::all_channels(), out);
+        }
+    }
+
+    /// Has every core disconnect the subscribers of `gap`, after what was published before it.
+    #[cold]
+    fn announce_gap(&mut self, gap: Gap, out: &mut impl Outbox<Message>) {
+        self.close_gap(&gap);
+        let gap = Arc::new(gap);
+        for core in (0..self.cores.len()).filter(|core| *core != self.core) {
+            if let Some(published) = take(&mut self.cores[core]) {
+                out.send(core, Message::Published(published.into()));
+            }
+            out.send(core, Message::Gap(gap.clone()));
+        }
+    }
+
+    /// Queues encoded output for connections of this core, in order with their messages.
+    pub fn push_encoded(&mut self, bytes: &[u8], ids: impl Iterator<Item = u64>) {
+        self.pushes.add_encoded(bytes, ids);
+    }
+
+    /// Writes queued messages to this core's connections. Returns whether there were any.
+    #[inline]
+    pub fn deliver(&mut self, clients: &mut impl Clients, counters: &mut Counters) -> bool {
+        counters.messages_dropped += std::mem::take(&mut self.dropped);
+        if self.pushes.is_empty() && self.to_disconnect.is_empty() {
+            return false;
+        }
+        self.pushes.each(|id, message| {
+            if let Some(client) = clients.push_target(id, message.len()) {
+                client.push(message);
+            }
+        });
+        self.pushes.clear();
+        let affected = std::mem::take(&mut self.to_disconnect);
+        if !affected.is_empty() {
+            let count = affected.len();
+            tracing::warn!("disconnected {count} subscribers that have missed pub/sub messages");
+            counters.subscribers_disconnected += count as u64;
+            affected.into_iter().for_each(|id| clients.kill(id));
+        }
+        true
+    }
+}

@@ -1,0 +1,404 @@
+//! One core's pub/sub state, and the fan-out of a message to its subscribers, the other cores and the other nodes.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use crate::base::layout::Layout;
+use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, PUBLISHED_BYTES_MAX};
+use crate::base::slot::slot_of;
+use crate::command::subscriber_counts::Detector;
+use crate::command::{Fanout, SPUBLISH, Spec};
+use crate::net::resp::Args;
+
+use super::channel_counts::{ChannelCounts, Query, SubscriptionStats};
+use super::gap::Gap;
+use super::notifications::Notifications;
+use super::pending::{PeerBatch, PendingPublishes, Publisher};
+use super::progress::{Age, Progress};
+use super::published::{PublishAck, Published, each_command};
+use super::pushes::Pushes;
+use super::relay::Relay;
+use super::subscriber_filter::SubscriberFilter;
+use super::subscriptions::Subscriptions;
+
+/// Where a message is delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PublishScope {
+    Cluster,
+    /// Only to this node's subscribers.
+    Node,
+}
+
+/// The pub/sub state that a node's cores share.
+#[derive(Clone)]
+pub struct Shared {
+    filter: SubscriberFilter,
+    progress: Progress,
+}
+
+impl Shared {
+    pub fn new(cores: usize) -> Shared {
+        Shared {
+            filter: SubscriberFilter::new(cores),
+            progress: Progress::default(),
+        }
+    }
+}
+
+/// One core's pub/sub state.
+pub struct PubSub {
+    pub(super) core: usize,
+    pub(super) raft_core: usize,
+    /// On the Raft core of a cluster.
+    pub(super) relay: Option<Rc<Relay>>,
+    pub(super) notifications: Notifications,
+    /// Which scripts of the catalog publish.
+    pub(super) detector: Detector,
+    pub(super) subscriptions: Subscriptions,
+    /// Messages for this core's connections, written once per iteration.
+    pub(super) pushes: Pushes,
+    /// Outgoing messages for each other core.
+    pub(super) cores: Vec<Published>,
+    /// Outgoing messages for the other nodes.
+    for_peers: Published,
+    /// Outgoing messages for witnesses only: those published by scripts of this node's clients.
+    witnesses: Published,
+    pending: PendingPublishes,
+    /// Bytes that other cores, and other nodes, have not acknowledged yet.
+    in_flight_bytes: usize,
+    peer_bytes: usize,
+    has_peers: bool,
+    pub(super) progress: Progress,
+    /// The age and index of the entry that the shard is applying.
+    age: Age,
+    index: u64,
+    /// Log index of the last script that published in this iteration, or 0.
+    script_index: u64,
+    /// Channels with messages dropped in this iteration that other cores' subscribers may have missed.
+    pub(super) gap: Option<Gap>,
+    /// Subscribers that have missed a message. They get what is in `pushes`, and are then disconnected.
+    pub(super) to_disconnect: Vec<u64>,
+    /// Messages that were dropped and are not in the metrics yet.
+    pub(super) dropped: u64,
+}
+
+impl PubSub {
+    /// The state of `core`, without subscribers. `relay` is given on the Raft core of a cluster.
+    pub fn new(core: usize, layout: Layout, shared: Shared, relay: Option<Rc<Relay>>) -> PubSub {
+        let Shared { filter, progress } = shared;
+        if let Some(relay) = &relay {
+            relay.attach(filter.clone(), progress.clone());
+        }
+        PubSub {
+            core,
+            raft_core: layout.raft_core,
+            relay,
+            notifications: Notifications::default(),
+            detector: Detector::default(),
+            subscriptions: Subscriptions::new(core, filter),
+            pushes: Pushes::default(),
+            cores: (0..layout.cores).map(|_| Published::default()).collect(),
+            for_peers: Published::default(),
+            witnesses: Published::default(),
+            pending: PendingPublishes::default(),
+            in_flight_bytes: 0,
+            peer_bytes: 0,
+            has_peers: false,
+            progress,
+            age: Age::Live,
+            index: 0,
+            script_index: 0,
+            gap: None,
+            to_disconnect: Vec::new(),
+            dropped: 0,
+        }
+    }
+
+    /// Whether there are other nodes to publish to.
+    pub fn set_peers(&mut self, has_peers: bool) {
+        self.has_peers = has_peers;
+    }
+
+    /// Whether connections may publish, because the bytes in flight are below the limit.
+    #[inline]
+    pub(super) fn has_capacity(&self) -> bool {
+        self.has_local_capacity() && self.peer_bytes < PUBLISHED_BYTES_MAX
+    }
+
+    /// Like `has_capacity`, for messages that stay on this node. False while a gap is pending, which no message may
+    /// overtake.
+    #[inline]
+    fn has_local_capacity(&self) -> bool {
+        self.in_flight_bytes.max(self.pushes.bytes()) < PUBLISHED_BYTES_MAX && self.gap.is_none()
+    }
+
+    /// Sets the index and timestamp of the log entry that subsequent messages come from, if any.
+    #[inline]
+    pub fn set_entry(&mut self, entry: Option<(u64, u64)>) {
+        (self.age, self.index) = match entry {
+            Some((index, stamp_ms)) => (self.progress.age(index, stamp_ms), index),
+            None => (Age::Live, 0),
+        };
+    }
+
+    /// Entries up to `index` are replayed, not new: what they publish was published before this start.
+    pub fn end_replay(&self, index: u64) {
+        self.progress.end_replay(index);
+    }
+
+    /// Unsubscribes connection `id`. Its subscriptions are removed later by [`PubSub::clean_up`].
+    pub fn remove_client(&mut self, id: u64) {
+        self.subscriptions.remove_client(id);
+    }
+
+    /// Removes all subscriptions of a connection that stays open, immediately.
+    pub fn unsubscribe_all(&mut self, id: u64) {
+        self.subscriptions.remove_client(id);
+        self.subscriptions.clean_up(usize::MAX);
+    }
+
+    /// Removes a bounded number of closed connections' subscriptions. Returns whether more remain.
+    pub fn clean_up(&mut self) -> bool {
+        self.subscriptions.clean_up(CLEANUP_PER_ITERATION_MAX)
+    }
+
+    /// Whether the next iteration has messages to write or subscriptions to remove.
+    pub fn has_work(&self) -> bool {
+        !self.pushes.is_empty()
+            || !self.to_disconnect.is_empty()
+            || self.subscriptions.needs_cleanup()
+    }
+
+    /// This core's subscriber counts for a query.
+    pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
+        self.subscriptions.channel_counts(query)
+    }
+
+    /// This core's subscription statistics.
+    pub fn stats(&self) -> SubscriptionStats {
+        self.subscriptions.stats()
+    }
+
+    /// Executes a `PUBLISH` or `SPUBLISH`. Returns the receiver count if it is known at once, or if there is no
+    /// `publisher`. Otherwise [`PubSub::on_ack`] reports it later.
+    #[inline]
+    pub(super) fn publish(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        scope: PublishScope,
+        publisher: Option<impl FnOnce() -> Publisher>,
+    ) -> Option<u64> {
+        let number = match publisher {
+            Some(_) => self.pending.next(),
+            None => 0,
+        };
+        let parts = (spec.id == SPUBLISH, args.get(1), args.get(2));
+        let (receivers, missing) = self.fan_out(parts, scope, |published| {
+            published.add(number, spec, args);
+        });
+        match publisher {
+            Some(publisher) if missing > 0 => {
+                self.pending.register(publisher(), receivers, missing);
+                None
+            }
+            _ => Some(receivers),
+        }
+    }
+
+    /// Publishes a message generated by the node to its own subscribers.
+    pub fn publish_local(&mut self, channel: &[u8], message: &[u8]) {
+        self.fan_out_or_drop((false, channel, message), |published| {
+            published.add_internal(channel, message);
+        });
+    }
+
+    /// Executes a `PUBLISH` or `SPUBLISH` from a script or from the replication source.
+    pub fn publish_nested(&mut self, spec: &Spec, args: Args<'_>, fanout: Fanout) {
+        let add = |published: &mut Published| published.add(0, spec, args);
+        self.fan_out_or_drop((spec.id == SPUBLISH, args.get(1), args.get(2)), add);
+        if matches!(fanout, Fanout::Replica { .. }) && self.script_index != self.index {
+            self.script_index = self.index;
+            self.progress.record_published(self.index);
+        }
+        let is_for_peers = fanout != Fanout::Replica { is_origin: false };
+        if !self.has_peers || !is_for_peers {
+            return;
+        }
+        let published = match fanout {
+            Fanout::Cluster => &mut self.for_peers,
+            Fanout::Replica { .. } => &mut self.witnesses,
+        };
+        // Above the limit only the channel name is sent, so that the other nodes learn of the gap.
+        match self.peer_bytes < 2 * PUBLISHED_BYTES_MAX {
+            true => self.peer_bytes += added_bytes(published, add),
+            false => {
+                published.add_dropped(spec.id == SPUBLISH, args.get(1));
+                self.dropped += 1;
+            }
+        }
+    }
+
+    /// Like [`PubSub::fan_out`] within this node, for a publisher that cannot wait for capacity.
+    fn fan_out_or_drop(&mut self, parts: (bool, &[u8], &[u8]), add: impl Fn(&mut Published)) {
+        match self.age {
+            Age::Replayed => {}
+            Age::Live if self.has_local_capacity() => {
+                self.fan_out(parts, PublishScope::Node, add);
+            }
+            Age::Live | Age::Uncertain => self.drop_message(parts.0, parts.1),
+        }
+    }
+
+    #[cold]
+    fn drop_message(&mut self, is_shard: bool, channel: &[u8]) {
+        let mut missing = Vec::new();
+        self.subscriptions
+            .each(is_shard, channel, |_, ids| missing.extend(ids));
+        let (filter, slot) = (self.subscriptions.filter(), slot_of(channel));
+        let is_subscribed = |core| core != self.core && filter.may_match(core, slot, is_shard);
+        let has_remote_subscribers = (0..self.cores.len()).any(is_subscribed);
+        if has_remote_subscribers {
+            let now = Instant::now();
+            let gap = self.gap.get_or_insert_with(|| Gap::new(now));
+            gap.add(is_shard, channel, now);
+        }
+        self.dropped += u64::from(has_remote_subscribers || !missing.is_empty());
+        self.disconnect(missing);
+    }
+
+    /// Disconnects this core's subscribers that have missed a message of `gap`.
+    pub(super) fn close_gap(&mut self, gap: &Gap) {
+        self.disconnect(self.subscriptions.affected_by(gap));
+    }
+
+    fn disconnect(&mut self, ids: impl IntoIterator<Item = u64>) {
+        for id in ids {
+            if self.subscriptions.is_subscribed(id) {
+                self.subscriptions.remove_client(id);
+                self.to_disconnect.push(id);
+            }
+        }
+        if !self.to_disconnect.is_empty() {
+            self.subscriptions.clean_up(usize::MAX);
+        }
+    }
+
+    /// Records that this iteration's messages have reached the other cores' queues.
+    #[inline]
+    pub fn flushed(&mut self) {
+        if self.script_index != 0 {
+            self.progress
+                .record_delivered(std::mem::take(&mut self.script_index));
+        }
+    }
+
+    /// Queues a message for this core's subscribers, and uses `add` to batch it for other cores and nodes that may have
+    /// any. Returns the local receiver count and the number of other destinations.
+    #[inline]
+    fn fan_out(
+        &mut self,
+        (is_shard, channel, message): (bool, &[u8], &[u8]),
+        scope: PublishScope,
+        add: impl Fn(&mut Published),
+    ) -> (u64, usize) {
+        let receivers = self.write(is_shard, channel, message);
+        let mut others = 0;
+        if self.cores.len() > 1 {
+            let slot = slot_of(channel);
+            for core in 0..self.cores.len() {
+                if core != self.core && self.subscriptions.filter().may_match(core, slot, is_shard)
+                {
+                    self.in_flight_bytes += added_bytes(&mut self.cores[core], &add);
+                    others += 1;
+                }
+            }
+        }
+        if self.has_peers && scope == PublishScope::Cluster {
+            self.peer_bytes += added_bytes(&mut self.for_peers, &add);
+            others += 1;
+        }
+        (receivers, others)
+    }
+
+    /// Queues a message for this core's subscribers, and returns their number.
+    #[inline]
+    fn write(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) -> u64 {
+        let (pushes, mut receivers) = (&mut self.pushes, 0);
+        self.subscriptions.each(is_shard, channel, |pattern, ids| {
+            receivers += ids.len() as u64;
+            let ids = ids.iter().copied();
+            match pattern {
+                Some(pattern) => pushes.add(&[b"pmessage", pattern, channel, message], ids),
+                None if is_shard => pushes.add(&[b"smessage", channel, message], ids),
+                None => pushes.add(&[b"message", channel, message], ids),
+            }
+        });
+        receivers
+    }
+
+    /// Delivers another core's messages, and returns the receiver counts.
+    pub(super) fn receive_from_core(&mut self, published: &Published) -> PublishAck {
+        let mut ack = PublishAck {
+            bytes: published.commands.len(),
+            ..PublishAck::default()
+        };
+        let mut numbers = published.numbers.iter();
+        each_command(&published.commands, |spec, args| {
+            let count = self.write(spec.id == SPUBLISH, args.get(1), args.get(2));
+            if let Some(number @ 1..) = numbers.next() {
+                ack.counts.push((*number, count));
+            }
+        });
+        ack
+    }
+
+    /// Delivers another node's messages to all cores.
+    pub(super) fn receive_peer_batch(&mut self, commands: &[u8], batch: &Rc<PeerBatch>) {
+        let mut index = 0;
+        each_command(commands, |spec, args| {
+            let publisher = || Publisher::Peer {
+                batch: batch.clone(),
+                index,
+            };
+            if let Some(receivers) = self.publish(spec, args, PublishScope::Node, Some(publisher)) {
+                batch.set_count(index, receivers);
+            }
+            index += 1;
+        });
+    }
+
+    /// Handles the counts from another core or from the other nodes. Calls `on_complete` for each message whose total
+    /// is now known.
+    pub(super) fn on_ack(&mut self, ack: &PublishAck, mut on_complete: impl FnMut(Publisher, u64)) {
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ack.bytes);
+        self.peer_bytes = self.peer_bytes.saturating_sub(ack.peer_bytes);
+        for (number, count) in &ack.counts {
+            if let Some((publisher, count)) = self.pending.add_count(*number, *count) {
+                on_complete(publisher, count);
+            }
+        }
+    }
+
+    /// Takes this iteration's batches for the other nodes, in sending order.
+    #[inline]
+    pub(super) fn take_for_peers(&mut self) -> [Option<Published>; 2] {
+        let witnesses = take(&mut self.witnesses).map(|published| Published {
+            is_for_witnesses: true,
+            ..published
+        });
+        [witnesses, take(&mut self.for_peers)]
+    }
+}
+
+#[inline]
+fn added_bytes(published: &mut Published, add: impl Fn(&mut Published)) -> usize {
+    let before = published.commands.len();
+    add(published);
+    published.commands.len() - before
+}
+
+#[inline]
+pub(super) fn take(published: &mut Published) -> Option<Published> {
+    (!published.is_empty()).then(|| std::mem::take(published))
+}

@@ -1,0 +1,132 @@
+//! Messages that were dropped. Their subscribers are disconnected, as Redis does at its output buffer limit:
+//! a subscriber that stays connected has missed nothing.
+//!
+//! | bytes between nodes | meaning |
+//! |---|---|
+//! | 8 | ms since the last of them was published |
+//! | 1 | 1: any channel may be affected |
+//! | .. | each channel: 1 for a shard channel, else 0; its length u32; its bytes |
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BufMut};
+
+use crate::base::limits::GAP_BYTES_MAX;
+use crate::command::SPUBLISH;
+
+use super::channel_counts::{put_name, take_name};
+use super::published::{Published, each_command};
+
+/// The channels on which messages were dropped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Gap {
+    /// Each with whether it is a shard channel. `None`: all.
+    channels: Option<BTreeSet<(bool, Vec<u8>)>>,
+    bytes: usize,
+    /// When the last message was published. Later subscribers have missed nothing.
+    pub(super) last: Instant,
+}
+
+impl Gap {
+    /// An empty gap.
+    pub fn new(last: Instant) -> Gap {
+        Gap {
+            channels: Some(BTreeSet::new()),
+            bytes: 0,
+            last,
+        }
+    }
+
+    /// A gap that affects all channels, up to now.
+    pub fn all_channels() -> Gap {
+        Gap {
+            channels: None,
+            ..Gap::new(Instant::now())
+        }
+    }
+
+    pub(super) fn channels(&self) -> Option<&BTreeSet<(bool, Vec<u8>)>> {
+        self.channels.as_ref()
+    }
+
+    pub(super) fn add(&mut self, is_shard: bool, channel: &[u8], at: Instant) {
+        self.last = self.last.max(at);
+        if let Some(channels) = &mut self.channels
+            && channels.insert((is_shard, channel.to_vec()))
+        {
+            self.bytes += channel.len() + size_of::<(bool, Vec<u8>)>();
+            if self.bytes > GAP_BYTES_MAX {
+                self.channels = None;
+            }
+        }
+    }
+
+    /// Adds the channels of a batch that was published at time `at`.
+    pub fn add_all(&mut self, published: &Published, at: Instant) {
+        each_command(&published.commands, |spec, args| {
+            self.add(spec.id == SPUBLISH, args.get(1), at);
+        });
+    }
+
+    pub fn merge(&mut self, other: Gap) {
+        self.last = self.last.max(other.last);
+        let Some(channels) = other.channels else {
+            return self.channels = None;
+        };
+        for (is_shard, channel) in channels {
+            self.add(is_shard, &channel, other.last);
+        }
+    }
+
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.last.elapsed().as_millis() as u64);
+        out.put_u8(self.channels.is_none().into());
+        for (is_shard, channel) in self.channels.iter().flatten() {
+            out.put_u8((*is_shard).into());
+            put_name(out, channel);
+        }
+    }
+
+    /// `None` if the bytes are truncated.
+    pub fn read(mut bytes: &[u8]) -> Option<Gap> {
+        let (now, age_ms) = (Instant::now(), bytes.try_get_u64_le().ok()?);
+        let last = now.checked_sub(Duration::from_millis(age_ms));
+        let mut gap = Gap::new(last.unwrap_or(now));
+        if bytes.try_get_u8().ok()? != 0 {
+            gap.channels = None;
+        }
+        while let Ok(kind) = bytes.try_get_u8() {
+            gap.add(kind != 0, &take_name(&mut bytes)?, gap.last);
+        }
+        Some(gap)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gap_round_trips_and_overflows_to_all_channels() {
+        let at = Instant::now();
+        let mut gap = Gap::new(at);
+        gap.add(false, b"a", at);
+        gap.add(true, b"", at);
+        for is_all in [false, true] {
+            let mut bytes = Vec::new();
+            gap.write(&mut bytes);
+            let read = Gap::read(&bytes).unwrap();
+            assert_eq!(
+                (read.channels(), gap.channels.is_none()),
+                (gap.channels(), is_all)
+            );
+            assert!(
+                read.last >= at,
+                "rounding must not hide an affected subscriber"
+            );
+            assert_eq!(Gap::read(&bytes[..bytes.len() - 1]), None);
+            gap.add(false, &vec![0; GAP_BYTES_MAX], at);
+        }
+    }
+}

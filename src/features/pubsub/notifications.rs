@@ -1,0 +1,382 @@
+//! Keyspace notifications.
+//!
+//! Each node notifies its own subscribers when it applies a change. `data/keyspace/change_sink.rs` defines the events;
+//! this module gives them Redis' names, where those differ from the command's. The change feed uses the same names.
+//!
+//! With notifications off, this costs one flag test.
+
+use std::collections::HashSet;
+
+use crate::base::config::{Config, EventClass, KeyspaceEvents};
+use crate::command::{Group, Spec, keeps_ttl};
+use crate::data::keyspace::{Change, Event, Events};
+use crate::data::value::Text;
+use crate::net::resp::Args;
+
+use super::PubSub;
+
+/// Events that the change sink always records, for statistics.
+const COUNTED: Events = Events::of(&[Event::Expired, Event::Evicted]);
+
+const NOTIFIED: Events = Events::of(&[
+    Event::Created,
+    Event::Written,
+    Event::ExpirySet,
+    Event::ExpiryRemoved,
+    Event::Secondary(""),
+    Event::Removed,
+    Event::Expired,
+    Event::Evicted,
+]);
+
+const NOTIFIED_WITH_MISSES: Events = NOTIFIED.with(Event::Missed);
+
+/// Redis' event names that differ from the command's name.
+const NAMES: &[(&str, &str)] = &[
+    ("bitfield", "setbit"),
+    ("bitop", "set"),
+    ("blpop", "lpop"),
+    ("brpop", "rpop"),
+    ("bzpopmax", "zpopmax"),
+    ("bzpopmin", "zpopmin"),
+    ("copy", "copy_to"),
+    ("decr", "incrby"),
+    ("decrby", "incrby"),
+    ("geoadd", "zadd"),
+    ("georadius", "georadiusstore"),
+    ("georadiusbymember", "georadiusstore"),
+    ("getset", "set"),
+    ("hgetdel", "hdel"),
+    ("hmset", "hset"),
+    ("hsetex", "hset"),
+    ("hsetnx", "hset"),
+    ("incr", "incrby"),
+    ("lpushx", "lpush"),
+    ("mset", "set"),
+    ("msetex", "set"),
+    ("msetnx", "set"),
+    ("pfmerge", "pfadd"),
+    ("psetex", "set"),
+    ("rpushx", "rpush"),
+    ("setex", "set"),
+    ("setnx", "set"),
+    ("smove", "sadd"),
+    ("sort", "sortstore"),
+    ("xgroup|create", "xgroup-create"),
+    ("xgroup|createconsumer", "xgroup-createconsumer"),
+    ("xgroup|delconsumer", "xgroup-delconsumer"),
+    ("xgroup|destroy", "xgroup-destroy"),
+    ("xgroup|setid", "xgroup-setid"),
+    ("zincrby", "zincr"),
+];
+
+/// Commands for which setting an expiry is an `expire` event. Other commands only carry an expiry over.
+const EXPIRING: &[&str] = &[
+    "expire",
+    "expireat",
+    "getex",
+    "increx",
+    "msetex",
+    "pexpire",
+    "pexpireat",
+    "psetex",
+    "set",
+    "setex",
+];
+
+/// Commands that delete a key in one step if they would empty it. Their own event must be added before `del`.
+const EMPTYING: &[&str] = &[
+    "lrem",
+    "ltrim",
+    "zremrangebylex",
+    "zremrangebyrank",
+    "zremrangebyscore",
+];
+
+/// Commands whose write is not an event by itself: consumer group reads and claims, HyperLogLog re-encoding, and field
+/// expiry changes. They report any events explicitly.
+const SILENT: &[&str] = &[
+    "__expire",
+    "hexpire",
+    "hexpireat",
+    "hgetex",
+    "hpersist",
+    "hpexpire",
+    "hpexpireat",
+    "pfdebug",
+    "xack",
+    "xackdel",
+    "xautoclaim",
+    "xcfgset",
+    "xclaim",
+    "xdelex",
+    "xidmprecord",
+    "xnack",
+    "xreadgroup",
+];
+
+/// `notify-keyspace-events`, prepared for the request path.
+#[derive(Debug, Default)]
+pub(super) struct Notifications {
+    classes: KeyspaceEvents,
+    events: Events,
+    is_on: bool,
+}
+
+impl Notifications {
+    /// Enables these event classes.
+    pub fn new(classes: KeyspaceEvents) -> Notifications {
+        let is_on = classes.has(EventClass::Keyspace) || classes.has(EventClass::Keyevent);
+        let events = match (is_on, classes.has(EventClass::Miss)) {
+            (false, _) => COUNTED,
+            (true, false) => NOTIFIED,
+            (true, true) => NOTIFIED_WITH_MISSES,
+        };
+        Notifications {
+            classes,
+            events,
+            is_on,
+        }
+    }
+}
+
+impl PubSub {
+    /// Applies `notify-keyspace-events`.
+    pub fn configure(&mut self, config: &Config) {
+        self.notifications = Notifications::new(config.keyspace_events());
+    }
+
+    /// The keyspace events that commands have to report.
+    #[inline]
+    pub fn events(&self) -> Events {
+        self.notifications.events
+    }
+
+    /// Whether `notify-keyspace-events` is on.
+    #[inline]
+    pub fn has_notifications(&self) -> bool {
+        self.notifications.is_on
+    }
+
+    /// Whether notifications are on and a connection of this core may receive them.
+    pub fn has_notified_subscribers(&self) -> bool {
+        self.notifications.is_on && self.subscriptions.notified > 0
+    }
+
+    /// Notifies this node's subscribers of what a command changed.
+    pub fn notify(&mut self, spec: &Spec, args: Args<'_>, changes: &[Change]) {
+        if self.notifications.is_on {
+            for (class, name, db, key) in redis_events(spec, args, changes) {
+                self.notify_one(class, name, db, &key.as_bytes());
+            }
+        }
+    }
+
+    /// Sends `keymiss` events for keys that a read did not find.
+    pub fn notify_misses(&mut self, db: u8, keys: &[Text]) {
+        for key in keys {
+            self.notify_one(EventClass::Miss, "keymiss", db, &key.as_bytes());
+        }
+    }
+
+    fn notify_one(&mut self, class: EventClass, name: &str, db: u8, key: &[u8]) {
+        let classes = self.notifications.classes;
+        if !classes.has(class) {
+            return;
+        }
+        if classes.has(EventClass::Keyspace) {
+            let mut channel = format!("__keyspace@{db}__:").into_bytes();
+            channel.extend_from_slice(key);
+            self.publish_local(&channel, name.as_bytes());
+        }
+        if classes.has(EventClass::Keyevent) {
+            let channel = format!("__keyevent@{db}__:{name}");
+            self.publish_local(channel.as_bytes(), key);
+        }
+    }
+}
+
+/// A Redis keyspace event: class, name, database and key.
+type RedisEvent<'c> = (EventClass, &'static str, u8, &'c Text);
+
+/// Calls `each` with the change feed's records for a command: the event name, the database, and the key, or `None` for
+/// all keys. Skips `new` and `keymiss` events. A change for which Redis has no event is named after its command.
+pub fn each_change(
+    spec: &Spec,
+    args: Args<'_>,
+    changes: &[Change],
+    mut each: impl FnMut(&str, u8, Option<&[u8]>),
+) {
+    let events = redis_events(spec, args, changes);
+    let is_change =
+        |event: &&RedisEvent<'_>| !matches!(event.0, EventClass::New | EventClass::Miss);
+    for (_, name, db, key) in events.iter().filter(is_change) {
+        each(name, *db, Some(&key.as_bytes()));
+    }
+    // Only silent commands have changes without an event.
+    let is_silent = SILENT.contains(&spec.name);
+    let silent = events.iter().filter(|_| is_silent);
+    let is_change: HashSet<_> = silent.map(|event| (event.2, event.3.as_bytes())).collect();
+    for change in changes {
+        match change.event {
+            Event::Flushed => each("flushdb", change.db, None),
+            Event::Swapped => each("swapdb", change.db, None),
+            Event::Missed => {}
+            _ if !is_silent || is_change.contains(&(change.db, change.key.as_bytes())) => {}
+            _ => {
+                each(spec.name, change.db, Some(&change.key.as_bytes()));
+            }
+        }
+    }
+}
+
+/// Translates a command's changes to Redis' events.
+fn redis_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
+    match spec.name {
+        "move" => return key_move_events(changes, "move_from", "move_to"),
+        "rename" | "renamenx" => return key_move_events(changes, "rename_from", "rename_to"),
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+            return list_move_events(spec, args, changes);
+        }
+        _ => {}
+    }
+    let mut events: Vec<RedisEvent<'c>> = Vec::new();
+    let (class, name) = (class_of(spec), name_of(spec, args));
+    let sets_expiry = EXPIRING.contains(&spec.name) && !keeps_ttl(spec, args);
+    for change in changes {
+        let is_reported = events
+            .last()
+            .is_some_and(|last| (last.1, last.3) == (name, &change.key));
+        let mut add = |class, name| events.push((class, name, change.db, &change.key));
+        match change.event {
+            Event::Written if SILENT.contains(&spec.name) => {}
+            Event::Secondary("hexpired") => add(EventClass::Hash, "hexpired"),
+            Event::Secondary(name) => add(class, name),
+            Event::Created | Event::Written => {
+                // These two replace an existing key with a new one.
+                let is_new = matches!(spec.name, "copy" | "restore");
+                if is_new || change.event == Event::Created {
+                    add(EventClass::New, "new");
+                }
+                let is_source = spec.name == "smove" && is_at(change, args, 1);
+                add(class, if is_source { "srem" } else { name });
+            }
+            Event::ExpirySet if !sets_expiry => {}
+            // Redis reports the expiry of each key before its value here.
+            Event::ExpirySet if spec.name == "msetex" => {
+                let expire = (EventClass::Generic, "expire", change.db, &change.key);
+                events.insert(events.len().saturating_sub(1), expire);
+            }
+            Event::ExpirySet => add(EventClass::Generic, "expire"),
+            Event::ExpiryRemoved => add(EventClass::Generic, "persist"),
+            Event::Removed => {
+                if EMPTYING.contains(&spec.name) && !is_reported {
+                    add(class, name);
+                }
+                add(EventClass::Generic, "del");
+            }
+            _ => events.extend(common_event(change)),
+        }
+    }
+    events
+}
+
+/// The event for an expiry, eviction or miss, whose name does not depend on the command.
+fn common_event(change: &Change) -> Option<RedisEvent<'_>> {
+    let (class, name) = match change.event {
+        Event::Expired => (EventClass::Expired, "expired"),
+        Event::Evicted => (EventClass::Evicted, "evicted"),
+        Event::Missed => (EventClass::Miss, "keymiss"),
+        _ => return None,
+    };
+    Some((class, name, change.db, &change.key))
+}
+
+/// Whether the change is to the key at argument `at`.
+fn is_at(change: &Change, args: Args<'_>, at: usize) -> bool {
+    args.at(at) == Some(&change.key.as_bytes())
+}
+
+fn has(args: Args<'_>, word: &str) -> bool {
+    (2..args.len()).any(|at| args.is(at, word))
+}
+
+/// The events of `RENAME` and `MOVE`. The destination's `new` precedes the source's event.
+fn key_move_events<'c>(
+    changes: &'c [Change],
+    from: &'static str,
+    to: &'static str,
+) -> Vec<RedisEvent<'c>> {
+    let generic = |name, change: &'c Change| (EventClass::Generic, name, change.db, &change.key);
+    let arrived = changes
+        .iter()
+        .find(|change| matches!(change.event, Event::Created | Event::Written));
+    let left = changes.iter().find(|change| change.event == Event::Removed);
+    let new = arrived.map(|change| (EventClass::New, "new", change.db, &change.key));
+    let others = changes.iter().filter_map(common_event).chain(new);
+    others
+        .chain(left.map(|change| generic(from, change)))
+        .chain(arrived.map(|change| generic(to, change)))
+        .collect()
+}
+
+/// The events of `LMOVE` and its variants. The push precedes the pop.
+fn list_move_events<'c>(spec: &Spec, args: Args<'_>, changes: &'c [Change]) -> Vec<RedisEvent<'c>> {
+    let (pop, push) = match spec.name.ends_with("rpoplpush") {
+        true => ("rpop", "lpush"),
+        false => (
+            if args.is(3, "left") { "lpop" } else { "rpop" },
+            if args.is(4, "left") { "lpush" } else { "rpush" },
+        ),
+    };
+    let mut events: Vec<RedisEvent<'c>> = changes.iter().filter_map(common_event).collect();
+    let is_filled = |change: &&Change| matches!(change.event, Event::Created | Event::Written);
+    for (at, name) in [(2, push), (1, pop)] {
+        let mut filled = changes.iter().filter(is_filled);
+        if let Some(change) = filled.find(|change| is_at(change, args, at)) {
+            if change.event == Event::Created {
+                events.push((EventClass::New, "new", change.db, &change.key));
+            }
+            events.push((EventClass::List, name, change.db, &change.key));
+        }
+    }
+    let removed = changes
+        .iter()
+        .filter(|change| change.event == Event::Removed);
+    events.extend(removed.map(|change| (EventClass::Generic, "del", change.db, &change.key)));
+    events
+}
+
+fn class_of(spec: &Spec) -> EventClass {
+    match spec.group {
+        _ if spec.name == "sort" => EventClass::List,
+        Group::String | Group::Bitmap | Group::HyperLogLog => EventClass::String,
+        Group::List => EventClass::List,
+        Group::Set => EventClass::Set,
+        Group::Hash => EventClass::Hash,
+        Group::SortedSet | Group::Geo => EventClass::SortedSet,
+        Group::Stream => EventClass::Stream,
+        _ => EventClass::Generic,
+    }
+}
+
+fn name_of(spec: &Spec, args: Args<'_>) -> &'static str {
+    let has = |word| has(args, word);
+    match spec.name {
+        "lmpop" | "blmpop" if has("left") => "lpop",
+        "lmpop" | "blmpop" => "rpop",
+        "zmpop" | "bzmpop" if has("min") => "zpopmin",
+        "zmpop" | "bzmpop" => "zpopmax",
+        "increx" if has("byfloat") => "incrbyfloat",
+        "increx" => "incrby",
+        "zadd" if has("incr") => "zincr",
+        name => {
+            let found = NAMES.iter().find(|(command, _)| *command == name);
+            found.map_or(name, |(_, event)| event)
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "notifications_tests.rs"]
+mod tests;

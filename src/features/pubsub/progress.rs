@@ -1,0 +1,114 @@
+//! A node's progress in delivering the messages that log entries produce: script messages and keyspace notifications.
+//! All cores share it.
+//!
+//! A node that starts replays its log, and then catches up with what was committed while it was down. Those
+//! entries publish nothing. They end at the first read index that the node gets, and `SUBSCRIBE` waits for that
+//! index. If there is no leader to give it, `SUBSCRIBE` is confirmed without it after a timeout. An entry up
+//! to the index that is newer than the start may then be owed to such a subscriber, and counts as a gap.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use crate::base::clock;
+
+const UNKNOWN: u64 = u64::MAX;
+
+/// Decides whether an entry's messages are delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Age {
+    Live,
+    /// The entry is older than every subscription, so its messages are skipped.
+    Replayed,
+    /// The entry may be live or replayed, so its messages are dropped and count as a gap.
+    Uncertain,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Progress(Arc<Shared>);
+
+struct Shared {
+    /// Unix time.
+    started_ms: u64,
+    replay_end: AtomicU64,
+    has_early_subscribers: AtomicBool,
+    /// Log index of the last script that has published here, and of the last one whose messages have
+    /// reached every core's queue.
+    published_index: AtomicU64,
+    delivered_index: AtomicU64,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Progress(Arc::new(Shared {
+            started_ms: clock::now_ms(),
+            replay_end: UNKNOWN.into(),
+            has_early_subscribers: false.into(),
+            published_index: 0.into(),
+            delivered_index: 0.into(),
+        }))
+    }
+}
+
+impl Progress {
+    /// Entries after `index` are live.
+    pub fn end_replay(&self, index: u64) {
+        self.0.replay_end.store(index, SeqCst);
+    }
+
+    pub fn knows_replay_end(&self) -> bool {
+        self.0.replay_end.load(SeqCst) != UNKNOWN
+    }
+
+    /// A subscription is about to be confirmed although the end of the replay is not known.
+    pub fn admit_early_subscriber(&self) {
+        self.0.has_early_subscribers.store(true, SeqCst);
+    }
+
+    /// The age of the entry at `index`, which the leader stamped with Unix time `stamp_ms`.
+    #[inline]
+    pub(super) fn age(&self, index: u64, stamp_ms: u64) -> Age {
+        if index > self.0.replay_end.load(SeqCst) {
+            Age::Live
+        } else if stamp_ms >= self.0.started_ms && self.0.has_early_subscribers.load(SeqCst) {
+            Age::Uncertain
+        } else {
+            Age::Replayed
+        }
+    }
+
+    pub(super) fn record_published(&self, index: u64) {
+        self.0.published_index.fetch_max(index, SeqCst);
+    }
+
+    pub(super) fn record_delivered(&self, index: u64) {
+        self.0.delivered_index.fetch_max(index, SeqCst);
+    }
+
+    /// The log index up to which another node must deliver script messages before a message published here now.
+    pub fn published_index(&self) -> u64 {
+        self.0.published_index.load(SeqCst)
+    }
+
+    pub fn delivered_index(&self) -> u64 {
+        self.0.delivered_index.load(SeqCst)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_entries_after_the_replay_are_live() {
+        let progress = Progress::default();
+        let (old, new) = (progress.0.started_ms - 1, progress.0.started_ms);
+        assert_eq!(progress.age(7, new), Age::Replayed);
+        progress.admit_early_subscriber();
+        assert_eq!(progress.age(7, old), Age::Replayed);
+        assert_eq!(progress.age(7, new), Age::Uncertain);
+        progress.end_replay(7);
+        assert_eq!(progress.age(7, new), Age::Uncertain);
+        assert_eq!(progress.age(8, old), Age::Live, "whatever the clocks say");
+    }
+}

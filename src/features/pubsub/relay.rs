@@ -1,0 +1,351 @@
+//! The cluster pub/sub relay: messages to and from the other nodes, on the Raft core.
+//!
+//! | first byte of a call | then | response |
+//! |---|---|---|
+//! | 10 published | `PUBLISH` and `SPUBLISH` commands, encoded as mutations | 0, each one's receiver count: u32 |
+//! | 11 channel counts | a query, see `channel_counts.rs` | 0, the counts |
+//! | 14 gap | what was dropped for this node, see `gap.rs` | 0 |
+//! | 15 after script | a log index: u64 | 0, once this node has delivered what scripts published up to there |
+//!
+//! One call per node is in flight; messages published meanwhile go into the next. `peer_queue.rs` defines when
+//! publishers wait and when messages are dropped.
+//!
+//! Invariants
+//! - Each node gets the messages in order, or learns of a gap. None is repeated.
+//! - A message does not overtake what a script has published on this node before, unless the other node's log
+//!   lags by [`PUBLISH_ORDER_MS`].
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+
+use crate::base::address::NodeAddress;
+use crate::base::limits::{PUBLISH_ORDER_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS};
+use crate::command::subscriber_counts::CountKind;
+use crate::raft::response::{error, ok, parse_ok};
+use crate::raft::{CallError, Group, Transport};
+use crate::rt::{self, Parker, net};
+
+use super::channel_counts::{ChannelCounts, NameFilter, Query};
+use super::gap::Gap;
+use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
+use super::progress::Progress;
+use super::published::Published;
+use super::subscriber_filter::SubscriberFilter;
+
+pub const PUBLISHED: u8 = 10;
+pub const CHANNEL_COUNTS: u8 = 11;
+pub const GAP: u8 = 14;
+pub const AFTER_SCRIPT: u8 = 15;
+
+/// Relays pub/sub messages between this node and the others. Runs on the Raft core.
+pub struct Relay {
+    group: Group,
+    transport: Transport,
+    address: NodeAddress,
+    parker: Parker,
+    /// The state shared by this node's cores.
+    cores: OnceCell<(SubscriberFilter, Progress)>,
+    /// By node id.
+    peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
+    /// Log index of the membership that `peers` reflects.
+    membership: Cell<Option<u64>>,
+    /// In a partitioned cluster: the group, id and address of every node.
+    groups: RefCell<Vec<(u16, u64, NodeAddress)>>,
+    inbox: RefCell<Inbox>,
+}
+
+/// Work for the core's main task.
+#[derive(Default)]
+pub struct Inbox {
+    /// The outcomes of messages that this node's cores published.
+    pub outcomes: Outcomes,
+    /// Gaps that other nodes reported. They must be handled before `published`.
+    pub gaps: Vec<Gap>,
+    /// Batches from other nodes, each with its response channel.
+    pub published: Vec<(Bytes, oneshot::Sender<Bytes>)>,
+    /// `PUBSUB` queries from other nodes.
+    pub queries: Vec<(Query, PeerResponder)>,
+}
+
+/// The response channel for another node's query.
+#[derive(Debug, Clone)]
+pub struct PeerResponder(Rc<RefCell<Option<oneshot::Sender<Bytes>>>>);
+
+/// Another member.
+struct Peer {
+    address: NodeAddress,
+    queue: RefCell<MessageQueue>,
+}
+
+impl Relay {
+    pub fn new(group: Group, transport: Transport, address: NodeAddress, parker: Parker) -> Relay {
+        Relay {
+            group,
+            transport,
+            address,
+            parker,
+            cores: OnceCell::new(),
+            peers: RefCell::default(),
+            membership: Cell::new(None),
+            groups: RefCell::default(),
+            inbox: RefCell::default(),
+        }
+    }
+
+    /// Attaches the cores' shared state. Called before they serve; only the first call has an effect.
+    pub(super) fn attach(&self, filter: SubscriberFilter, progress: Progress) {
+        self.cores.get_or_init(|| (filter, progress));
+    }
+
+    /// Takes the pending work for the main task.
+    pub fn take_inbox(&self) -> Inbox {
+        self.inbox.take()
+    }
+
+    pub fn has_work(&self) -> bool {
+        let inbox = self.inbox.borrow();
+        let has_outcomes = !inbox.outcomes.acks.is_empty() || inbox.outcomes.dropped > 0;
+        let has_messages = !inbox.published.is_empty() || !inbox.gaps.is_empty();
+        has_outcomes || has_messages || !inbox.queries.is_empty()
+    }
+
+    /// Sets the nodes of all groups, by group, id and address, so that messages reach them too.
+    pub fn set_groups(&self, nodes: Vec<(u16, u64, NodeAddress)>) {
+        self.groups.replace(nodes);
+        self.membership.set(None);
+    }
+
+    /// The other nodes by their ids: the address of each, and whether it lacks this node's log.
+    ///
+    /// Each address appears once, and this node's never. An outdated map or membership can list a wiped node under its
+    /// old id too, which would get each message twice.
+    fn others(&self) -> BTreeMap<u64, (NodeAddress, bool)> {
+        let (state, local_group) = (self.group.state(), self.group.id());
+        let groups = self.groups.borrow();
+        let other_groups = groups.iter().filter(|(group, ..)| *group != local_group);
+        let mut others = BTreeMap::new();
+        let mut add = |id: u64, address: NodeAddress, lacks_log: bool| {
+            others.retain(|_, (known, _)| *known != address);
+            others.insert(id, (address, lacks_log));
+        };
+        other_groups
+            .clone()
+            .for_each(|(_, id, address)| add(*id, address.clone(), true));
+        for one in &state.members {
+            let has_left = one.leaves_for.is_some()
+                && other_groups.clone().any(|(_, id, _)| *id == one.member.id);
+            if let (false, Ok(address)) = (has_left, one.member.address.parse()) {
+                add(one.member.id, address, one.member.is_witness);
+            }
+        }
+        others.retain(|id, (address, _)| *id != state.node_id && *address != self.address);
+        others
+    }
+
+    /// Updates the peers if the membership has changed.
+    fn refresh_peers(&self) {
+        let membership = self.group.membership_index();
+        if self.membership.replace(membership) == membership {
+            return;
+        }
+        let (others, local_group) = (self.others(), self.group.id());
+        // Just after a fork, the old group is neither in the membership nor among the groups.
+        let is_forking = local_group != 0
+            && self
+                .groups
+                .borrow()
+                .iter()
+                .all(|(group, ..)| *group != local_group);
+        let mut peers = self.peers.borrow_mut();
+        peers.retain(|id, peer| {
+            let is_replaced = || others.values().any(|(address, _)| *address == peer.address);
+            let stays = match others.get(id) {
+                Some((address, _)) => *address == peer.address,
+                None => is_forking && !is_replaced(),
+            };
+            if !stays {
+                self.with_queue(peer, MessageQueue::close);
+            }
+            stays
+        });
+        for (id, (address, lacks_log)) in others {
+            let queue = MessageQueue::new(lacks_log).into();
+            let peer = peers.entry(id).or_insert(Peer { address, queue }.into());
+            peer.queue.borrow_mut().set_lacks_log(lacks_log);
+        }
+    }
+
+    fn peers(&self) -> Vec<Rc<Peer>> {
+        self.refresh_peers();
+        self.peers.borrow().values().cloned().collect()
+    }
+
+    /// Changes a node's queue, and wakes the main task if that produced work.
+    fn with_queue(&self, peer: &Peer, change: impl FnOnce(&mut MessageQueue, &mut Outcomes)) {
+        change(
+            &mut peer.queue.borrow_mut(),
+            &mut self.inbox.borrow_mut().outcomes,
+        );
+        if self.has_work() {
+            self.parker.notify();
+        }
+    }
+
+    /// Sends what `core` published to all other nodes.
+    pub fn publish(self: &Rc<Self>, core: usize, published: Published) {
+        let progress = self.cores.get().map(|(_, progress)| progress);
+        let batch = Batch::new(
+            core,
+            published,
+            progress.map_or(0, Progress::published_index),
+        );
+        let peers = self.peers();
+        for peer in &peers {
+            self.with_queue(peer, |queue, outcomes| queue.push(&batch, outcomes));
+        }
+        batch.release(&mut self.inbox.borrow_mut().outcomes);
+        for peer in peers {
+            if !peer.queue.borrow().is_failing() {
+                self.call(peer);
+            }
+        }
+    }
+
+    /// Sends calls to one node until its queue is empty or a call fails.
+    fn call(self: &Rc<Self>, peer: Rc<Peer>) {
+        let mut next = peer.queue.borrow_mut().start_call();
+        if next.is_none() {
+            return;
+        }
+        let relay = self.clone();
+        rt::spawn(async move {
+            while let Some(request) = next {
+                let response = relay.transport.call(&peer.address, request).await;
+                let outcome = match &response {
+                    Ok(response) => CallOutcome::Response(parse_ok(response)),
+                    Err(CallError::NotSent(_)) => CallOutcome::NotSent,
+                    Err(_) => CallOutcome::NoResponse,
+                };
+                relay.with_queue(&peer, |queue, outcomes| queue.end_call(outcome, outcomes));
+                if let Err(error) = response {
+                    return tracing::debug!("messages for {}: {error}", peer.address);
+                }
+                next = peer.queue.borrow_mut().start_call();
+            }
+        });
+    }
+
+    /// Stops waiting for nodes that are silent, and retries those that have failed. About ten times a second.
+    pub fn tick(self: &Rc<Self>) {
+        for peer in self.peers() {
+            self.with_queue(&peer, MessageQueue::tick);
+            self.call(peer);
+        }
+    }
+
+    /// Handles another node's report that it dropped messages for this one.
+    pub fn handle_gap(&self, gap: &[u8]) -> Option<Bytes> {
+        self.inbox.borrow_mut().gaps.push(Gap::read(gap)?);
+        self.parker.notify();
+        Some(ok())
+    }
+
+    /// Responds once script messages up to a log index are delivered here, there is no subscriber, or the wait times
+    /// out.
+    pub fn after_script(&self, index: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
+        let index = u64::from_le_bytes(index.try_into().ok()?);
+        let (filter, progress) = self.cores.get()?.clone();
+        let deadline = Instant::now() + Duration::from_millis(PUBLISH_ORDER_MS);
+        Some(Box::pin(async move {
+            while progress.delivered_index() < index
+                && filter.subscribed_cores().next().is_some()
+                && Instant::now() < deadline
+            {
+                rt::sleep(Duration::from_micros(250)).await;
+            }
+            ok()
+        }))
+    }
+
+    /// Handles another node's messages. Responds once their receivers are counted.
+    pub fn handle_published(&self, commands: Bytes) -> LocalBoxFuture<'static, Bytes> {
+        let (response, counted) = oneshot::channel();
+        self.inbox.borrow_mut().published.push((commands, response));
+        self.parker.notify();
+        await_response(counted)
+    }
+
+    /// Handles another node's query for subscriber counts.
+    pub fn handle_query(&self, request: &[u8]) -> Option<LocalBoxFuture<'static, Bytes>> {
+        let query = Query::read(request)?;
+        let (response, found) = oneshot::channel();
+        let response = PeerResponder(Rc::new(RefCell::new(Some(response))));
+        self.inbox.borrow_mut().queries.push((query, response));
+        self.parker.notify();
+        Some(await_response(found))
+    }
+
+    /// Collects subscriber counts from the nodes that respond in time. A script's query counts the others as
+    /// unreachable, and skips nodes known to be unresponsive.
+    pub async fn channel_counts(&self, query: Query) -> ChannelCounts {
+        let mut request = vec![CHANNEL_COUNTS];
+        query.write(&mut request);
+        let request = Bytes::from(request);
+        let is_for_script = matches!(query.filter, NameFilter::ForScript(_));
+        let timeout = Duration::from_millis(match is_for_script {
+            true => SUBSCRIBER_COUNT_TIMEOUT_MS,
+            false => PUBLISH_TIMEOUT_MS,
+        });
+        let query_peer = async |peer: Rc<Peer>| -> Option<ChannelCounts> {
+            if is_for_script && !peer.queue.borrow().is_responsive() {
+                return None;
+            }
+            let call = self.transport.call(&peer.address, request.clone());
+            let response = net::with_timeout(timeout, call).await;
+            if is_for_script && response.is_none() {
+                self.with_queue(&peer, MessageQueue::suspect);
+            }
+            ChannelCounts::read(parse_ok(&response?.ok()?)?)
+        };
+        let mut all = ChannelCounts::default();
+        for result in futures::future::join_all(self.peers().into_iter().map(query_peer)).await {
+            match result {
+                Some(result) => all.merge(&result),
+                None if is_for_script => all.add(&CountKind::Unreachable.key(b""), 1),
+                None => {}
+            }
+        }
+        all
+    }
+}
+
+/// Waits for the main task's payload and prefixes it with the success code.
+fn await_response(result: oneshot::Receiver<Bytes>) -> LocalBoxFuture<'static, Bytes> {
+    Box::pin(async move {
+        match result.await {
+            Ok(result) => {
+                let mut response = BytesMut::from(&ok()[..]);
+                response.put_slice(&result);
+                response.freeze()
+            }
+            Err(_) => error("this node is stopping"),
+        }
+    })
+}
+
+impl PeerResponder {
+    pub fn respond(&self, counts: &ChannelCounts) {
+        if let Some(response) = self.0.take() {
+            let mut bytes = Vec::new();
+            counts.write(&mut bytes);
+            // The sender may have timed out.
+            let _ = response.send(bytes.into());
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Counts subscribers before a script that may publish is proposed. See [`subscriber_counts`] for how the counts are used.
+//!
+//! The request stays in its connection's input until the other cores and nodes have answered, so the counts
+//! cover every subscription that was confirmed before it was sent.
+
+use crate::catalog::{Catalog, version};
+use crate::client::{Client, PendingCounts};
+use crate::command::session::Transaction;
+use crate::command::{Group, Spec, by_id, mutation, queued_command, subscriber_counts};
+use crate::net::resp::Args;
+
+use super::channel_counts::{ChannelCounts, NameFilter, Query};
+use super::exchange::PubSub;
+use super::subscriptions::Kind;
+
+/// The scripts of a request.
+#[derive(Clone, Copy)]
+pub enum Scripts<'s> {
+    One(&'s Spec, Args<'s>),
+    /// The scripts in a transaction, except those in eventual databases, which wait for no other node.
+    Queued(&'s Transaction),
+}
+
+impl Scripts<'_> {
+    fn each(self, catalog: &Catalog, mut visit: impl FnMut(&Spec, Args<'_>)) {
+        let transaction = match self {
+            Scripts::One(spec, args) => return visit(spec, args),
+            Scripts::Queued(transaction) => transaction,
+        };
+        let mut spans = Vec::new();
+        for queued in &transaction.queued {
+            let spec = mutation::head(queued).and_then(|head| by_id(head.id));
+            if spec.is_some_and(|spec| spec.group == Group::Scripting)
+                && let Some((spec, db, args)) = queued_command(queued, &mut spans)
+                && !catalog.is_eventual(db.into())
+            {
+                visit(spec, args);
+            }
+        }
+    }
+}
+
+impl PubSub {
+    /// Stores the counts for `scripts` in [`Client::subscriber_counts`], if they need any. Returns false while they are
+    /// pending.
+    ///
+    /// `send_query` sends a query to the given cores and to the other nodes, and returns its number for
+    /// [`ChannelCounts::complete_script_counts`].
+    pub fn collect_script_counts(
+        &mut self,
+        client: &mut Client,
+        scripts: Scripts<'_>,
+        (catalog, has_peers): (&Catalog, bool),
+        send_query: impl FnOnce(Query, Vec<usize>) -> u64,
+    ) -> bool {
+        if let Some(pending) = &client.subscriber_counts {
+            return pending.counts.is_some();
+        }
+        if catalog.version() < version::SECOND {
+            return true;
+        }
+        let mut is_needed = false;
+        scripts.each(catalog, |spec, args| {
+            is_needed |= self.detector.needs_counts(catalog, spec, args);
+        });
+        if !is_needed {
+            return true;
+        }
+        let mut channels = Vec::new();
+        scripts.each(catalog, |_, args| {
+            channels.extend(subscriber_counts::channels(args).map(<[u8]>::to_vec))
+        });
+        channels.sort_unstable();
+        channels.dedup();
+        let query = Query {
+            kind: Kind::Channel,
+            filter: NameFilter::ForScript(channels),
+        };
+        let cores: Vec<usize> = self.subscriptions.filter().subscribed_cores().collect();
+        let is_local = !has_peers && cores.iter().all(|core| *core == self.core);
+        let (number, counts) = match is_local {
+            true => (
+                0,
+                Some(subscriber_counts::encode(
+                    self.channel_counts(&query).iter(),
+                )),
+            ),
+            false => (send_query(query, cores), None),
+        };
+        client.subscriber_counts = Some(PendingCounts { number, counts }.into());
+        is_local
+    }
+
+    /// Clears the cache of which scripts publish, after a catalog change.
+    pub fn clear_script_cache(&mut self) {
+        self.detector.invalidate();
+    }
+}
+
+impl ChannelCounts {
+    /// Gives these counts to a client that waits for the response to query `number`.
+    pub fn complete_script_counts(&self, client: &mut Client, number: u64) {
+        if let Some(pending) = client
+            .subscriber_counts
+            .as_mut()
+            .filter(|pending| pending.number == number)
+        {
+            pending.counts = Some(subscriber_counts::encode(self.iter()));
+        }
+    }
+}

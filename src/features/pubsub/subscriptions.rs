@@ -1,0 +1,363 @@
+//! One core's subscriptions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use indexmap::IndexSet;
+
+use crate::base::glob::{self, PatternError};
+use crate::base::slot::slot_of;
+use crate::command::subscriber_counts::CountKind;
+
+use super::channel_counts::{ChannelCounts, NameFilter, Query, SubscriptionStats};
+use super::gap::Gap;
+use super::patterns::Patterns;
+use super::subscriber_filter::{FilterWriter, SubscriberFilter};
+
+/// Subscribers by their ids in [`Clients`](crate::client::Clients), in insertion order.
+pub(super) type Ids = IndexSet<u64>;
+
+/// The kind of a subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// `SUBSCRIBE`
+    Channel,
+    /// `PSUBSCRIBE`
+    Pattern,
+    /// `SSUBSCRIBE`
+    Shard,
+}
+
+/// One connection's subscriptions, by [`Kind`].
+type Names = [IndexSet<Arc<[u8]>>; 3];
+
+pub(super) struct Subscriptions {
+    channels: HashMap<Arc<[u8]>, Ids>,
+    shards: HashMap<Arc<[u8]>, Ids>,
+    patterns: Patterns,
+    names: HashMap<u64, Names>,
+    /// When each connection first subscribed.
+    since: HashMap<u64, Instant>,
+    /// Subscriptions of closed connections that are still in the maps above.
+    pending_removal: Vec<(u64, Names)>,
+    filter: FilterWriter,
+    /// The number of subscriptions that may receive keyspace notifications.
+    pub notified: usize,
+}
+
+/// Whether a subscription may match a channel of the keyspace notifications.
+fn may_be_notified(kind: Kind, name: &[u8]) -> bool {
+    let wildcard = name.iter().position(|byte| b"*?[\\".contains(byte));
+    let wildcard = wildcard.filter(|_| kind == Kind::Pattern);
+    let matches = |prefix: &[u8]| {
+        name.starts_with(prefix) || wildcard.is_some_and(|at| prefix.starts_with(&name[..at]))
+    };
+    kind != Kind::Shard && (matches(b"__keyspace@") || matches(b"__keyevent@"))
+}
+
+impl Subscriptions {
+    pub fn new(core: usize, filter: SubscriberFilter) -> Subscriptions {
+        Subscriptions {
+            channels: HashMap::new(),
+            shards: HashMap::new(),
+            patterns: Patterns::default(),
+            names: HashMap::new(),
+            since: HashMap::new(),
+            pending_removal: Vec::new(),
+            filter: filter.writer(core),
+            notified: 0,
+        }
+    }
+
+    pub fn filter(&self) -> &SubscriberFilter {
+        self.filter.all()
+    }
+
+    fn exact(&mut self, kind: Kind) -> &mut HashMap<Arc<[u8]>, Ids> {
+        match kind {
+            Kind::Shard => &mut self.shards,
+            _ => &mut self.channels,
+        }
+    }
+
+    /// Subscribes connection `id`. Returns whether the subscription is new.
+    ///
+    /// # Errors
+    /// The pattern is too long or too complex.
+    pub fn subscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> Result<bool, PatternError> {
+        let subscribed = self.names.get(&id);
+        if subscribed.is_some_and(|subscribed| subscribed[kind as usize].contains(name)) {
+            return Ok(false);
+        }
+        let name: Arc<[u8]> = name.into();
+        if kind == Kind::Pattern {
+            self.patterns.subscribe(&name, id)?;
+            self.filter.set_has_patterns(true);
+        } else {
+            let subscribers = self.exact(kind).entry(name.clone()).or_default();
+            subscribers.insert(id);
+            if subscribers.len() == 1 {
+                self.filter.add_channel(slot_of(&name));
+            }
+        }
+        self.notified += usize::from(may_be_notified(kind, &name));
+        self.names.entry(id).or_default()[kind as usize].insert(name);
+        self.since.entry(id).or_insert_with(Instant::now);
+        Ok(true)
+    }
+
+    /// Unsubscribes connection `id`. Returns whether it was subscribed.
+    pub fn unsubscribe(&mut self, id: u64, kind: Kind, name: &[u8]) -> bool {
+        let Some(subscribed) = self.names.get_mut(&id) else {
+            return false;
+        };
+        let was_subscribed = subscribed[kind as usize].swap_remove(name);
+        if subscribed.iter().all(IndexSet::is_empty) {
+            self.names.remove(&id);
+            self.since.remove(&id);
+        }
+        if was_subscribed {
+            self.unlist(id, kind, name);
+        }
+        was_subscribed
+    }
+
+    fn unlist(&mut self, id: u64, kind: Kind, name: &[u8]) {
+        self.notified -= usize::from(may_be_notified(kind, name));
+        if kind == Kind::Pattern {
+            self.patterns.unsubscribe(name, id);
+            self.filter.set_has_patterns(!self.patterns.is_empty());
+            return;
+        }
+        let exact = self.exact(kind);
+        if let Some(subscribers) = exact.get_mut(name) {
+            subscribers.swap_remove(&id);
+            if subscribers.is_empty() {
+                exact.remove(name);
+                self.filter.remove_channel(slot_of(name));
+            }
+        }
+    }
+
+    /// Removes connection `id`. Its subscriptions are removed later by [`Subscriptions::clean_up`].
+    pub fn remove_client(&mut self, id: u64) {
+        self.since.remove(&id);
+        self.pending_removal
+            .extend(self.names.remove(&id).map(|names| (id, names)));
+    }
+
+    /// Removes up to `names_max` subscriptions of closed connections. Returns whether more remain.
+    pub fn clean_up(&mut self, names_max: usize) -> bool {
+        let kinds = [Kind::Channel, Kind::Pattern, Kind::Shard];
+        for _ in 0..names_max {
+            let Some((id, names)) = self.pending_removal.last_mut() else {
+                return false;
+            };
+            let id = *id;
+            let mut left = kinds.into_iter().zip(names);
+            match left.find_map(|(kind, names)| Some((kind, names.pop()?))) {
+                Some((kind, name)) => self.unlist(id, kind, &name),
+                None => drop(self.pending_removal.pop()),
+            }
+        }
+        !self.pending_removal.is_empty()
+    }
+
+    pub fn is_subscribed(&self, id: u64) -> bool {
+        self.names.contains_key(&id)
+    }
+
+    pub fn needs_cleanup(&self) -> bool {
+        !self.pending_removal.is_empty()
+    }
+
+    /// The names that connection `id` is subscribed to.
+    pub fn names(&self, id: u64, kind: Kind) -> Vec<Arc<[u8]>> {
+        let names = self.names.get(&id).map(|names| &names[kind as usize]);
+        names.into_iter().flatten().cloned().collect()
+    }
+
+    /// Calls `found` with a channel's direct subscribers, and then with those of each matching pattern.
+    #[inline]
+    pub fn each(&self, is_shard: bool, channel: &[u8], mut found: impl FnMut(Option<&[u8]>, &Ids)) {
+        let exact = if is_shard {
+            &self.shards
+        } else {
+            &self.channels
+        };
+        if let Some(ids) = exact.get(channel) {
+            found(None, ids);
+        }
+        if !is_shard && !self.patterns.is_empty() {
+            for (pattern, ids) in self.patterns.matching(channel) {
+                found(Some(pattern), ids);
+            }
+        }
+    }
+
+    /// The connections that have missed a message of `gap`.
+    pub fn affected_by(&self, gap: &Gap) -> Ids {
+        let mut found = Ids::new();
+        match gap.channels() {
+            None => found.extend(self.since.keys()),
+            Some(channels) => {
+                for (is_shard, channel) in channels {
+                    self.each(*is_shard, channel, |_, ids| found.extend(ids));
+                }
+            }
+        }
+        found.retain(|id| self.since.get(id).is_some_and(|since| *since <= gap.last));
+        found
+    }
+
+    /// Counts the subscribers of `channels`, which must be distinct, and records whether other subscriptions exist.
+    fn script_counts(&self, channels: &[Vec<u8>]) -> ChannelCounts {
+        let mut counts = ChannelCounts::default();
+        let mut add = |kind: CountKind, channel: &[u8], count: usize| {
+            if count > 0 {
+                counts.add(&kind.key(channel), count as u64);
+            }
+        };
+        for (exact, kind, others) in [
+            (&self.channels, CountKind::Channel, CountKind::OtherChannels),
+            (&self.shards, CountKind::Shard, CountKind::OtherShards),
+        ] {
+            let mut uncounted = exact.len();
+            for (channel, ids) in channels
+                .iter()
+                .filter_map(|one| exact.get_key_value(&one[..]))
+            {
+                add(kind, channel, ids.len());
+                uncounted = uncounted.saturating_sub(1);
+            }
+            add(others, b"", uncounted);
+        }
+        if !self.patterns.is_empty() {
+            add(CountKind::OtherPatterns, b"", 1);
+            for channel in channels {
+                for (_, ids) in self.patterns.matching(channel) {
+                    add(CountKind::Pattern, channel, ids.len());
+                }
+            }
+        }
+        counts
+    }
+
+    pub fn stats(&self) -> SubscriptionStats {
+        let mut stats = SubscriptionStats {
+            clients: self.names.len(),
+            ..SubscriptionStats::default()
+        };
+        let patterns = self.patterns.iter().map(|(name, _)| name);
+        patterns.for_each(|name| stats.add(Kind::Pattern, name));
+        let channels = self.channels.keys();
+        channels.for_each(|name| stats.add(Kind::Channel, name));
+        let shards = self.shards.keys();
+        shards.for_each(|name| stats.add(Kind::Shard, name));
+        stats
+    }
+
+    /// The subscriber count of each name that the query covers.
+    pub fn channel_counts(&self, query: &Query) -> ChannelCounts {
+        let mut counts = ChannelCounts::default();
+        let mut add = |name: &[u8], ids: &Ids| counts.set(name, ids.len() as u64);
+        let exact = match query.kind {
+            Kind::Pattern => {
+                let all = self.patterns.iter();
+                all.for_each(|(name, ids)| add(name, ids));
+                return counts;
+            }
+            Kind::Shard => &self.shards,
+            Kind::Channel => &self.channels,
+        };
+        match &query.filter {
+            NameFilter::ForScript(channels) => return self.script_counts(channels),
+            NameFilter::All => exact.iter().for_each(|(name, ids)| add(name, ids)),
+            NameFilter::Matching(pattern) => {
+                let Ok(pattern) = glob::Pattern::new(pattern, false) else {
+                    return counts;
+                };
+                let matching = exact
+                    .iter()
+                    .filter(|(name, _)| pattern.matches(name) == Ok(true));
+                matching.for_each(|(name, ids)| add(name, ids));
+            }
+            NameFilter::Named(names) => {
+                for name in names {
+                    if let Some(ids) = exact.get(&name[..]) {
+                        add(name, ids);
+                    }
+                }
+            }
+        }
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn receivers(
+        subscriptions: &Subscriptions,
+        is_shard: bool,
+        channel: &str,
+    ) -> Vec<(String, Vec<u64>)> {
+        let mut found = Vec::new();
+        subscriptions.each(is_shard, channel.as_bytes(), |pattern, ids| {
+            let pattern = pattern.map(|text| text.escape_ascii().to_string());
+            found.push((pattern.unwrap_or_default(), ids.iter().copied().collect()));
+        });
+        found
+    }
+
+    #[test]
+    fn channels_patterns_and_shard_channels_are_independent() {
+        let filter = SubscriberFilter::new(1);
+        let mut subscriptions = Subscriptions::new(0, filter.clone());
+        for (id, kind, name) in [
+            (1, Kind::Channel, "a"),
+            (2, Kind::Channel, "a"),
+            (2, Kind::Pattern, "a*"),
+            (3, Kind::Shard, "a"),
+        ] {
+            assert_eq!(subscriptions.subscribe(id, kind, name.as_bytes()), Ok(true));
+            assert_eq!(
+                subscriptions.subscribe(id, kind, name.as_bytes()),
+                Ok(false)
+            );
+        }
+        let expected = [(String::new(), vec![1, 2]), ("a*".into(), vec![2])];
+        assert_eq!(receivers(&subscriptions, false, "a"), expected);
+        assert_eq!(
+            receivers(&subscriptions, true, "a"),
+            [(String::new(), vec![3])]
+        );
+        assert!(subscriptions.unsubscribe(1, Kind::Channel, b"a"));
+        assert!(!subscriptions.unsubscribe(1, Kind::Channel, b"a"));
+        assert!(!subscriptions.unsubscribe(9, Kind::Pattern, b"a*"));
+        assert_eq!(subscriptions.stats().clients, 2);
+        // A closed connection's subscriptions are removed incrementally.
+        for name in 0..10u8 {
+            subscriptions.subscribe(2, Kind::Channel, &[name]).unwrap();
+        }
+        subscriptions.remove_client(2);
+        assert!(subscriptions.clean_up(5));
+        assert!(!subscriptions.clean_up(20));
+        assert_eq!(receivers(&subscriptions, false, "a"), []);
+        let slot = slot_of(b"a");
+        assert!(filter.may_match(0, slot, true), "the shard channel remains");
+        assert!(subscriptions.unsubscribe(3, Kind::Shard, b"a"));
+        assert!(!filter.may_match(0, slot, false));
+        assert!(subscriptions.names.is_empty() && subscriptions.channels.is_empty());
+    }
+
+    #[test]
+    fn a_rejected_pattern_leaves_no_subscription() {
+        let mut subscriptions = Subscriptions::new(0, SubscriberFilter::new(1));
+        let long = vec![b'a'; 2 << 20];
+        assert!(subscriptions.subscribe(1, Kind::Pattern, &long).is_err());
+        assert_eq!(subscriptions.stats().clients, 0);
+    }
+}

@@ -1,0 +1,124 @@
+//! `REPLICAOF`: replicates a Redis or Valkey into the log, first its snapshot and then its writes.
+//!
+//! The leader connects as a replica, on a thread of its own. It logs what it receives in batches, each with the
+//! replication offset after it (`command/replicaof.rs`). The next leader resumes from that offset.
+//!
+//! ```text
+//! session.rs   one connection to the source: handshake and PSYNC
+//! load.rs      the full sync, which replaces all keys
+//! stream.rs    the writes, in batches that never split a transaction
+//! reader.rs    splits the stream into commands
+//! batch.rs     commands that are logged together
+//! translate.rs a command of the source as a log entry
+//! ```
+//!
+//! Invariants
+//! - An offset is acknowledged once a quorum has everything before it on disk: `WAIT` at the source means that.
+//! - No offset past a dropped write is acknowledged. The count of those is in the catalog, and changes with the
+//!   offset. Only a full sync resets it.
+//! - That count is unknown after a full sync below cluster version 2. Nothing is acknowledged then, and the first
+//!   connection at version 2 asks for a full sync.
+//! - A batch from a leader that another one has superseded changes nothing.
+//! - No key is deleted before the source has begun to send a snapshot of a version that this build reads.
+//!
+//! Not done here: refusing clients' writes meanwhile (`node/`).
+
+mod batch;
+mod load;
+mod reader;
+mod session;
+mod stream;
+mod translate;
+
+pub use translate::{append, with_absolute_expiry};
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::catalog::{Dropped, Source};
+use crate::client::SourceLinkStatus;
+use crate::command::OVERTAKEN;
+use crate::net::resp_client::Endpoint;
+
+/// The initial and maximum delay before reconnecting to a source.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The outcome of applying a batch.
+pub struct Applied {
+    /// The number of commands that returned an error.
+    pub failed: u64,
+    pub first_error: Option<String>,
+    /// All dropped writes since the full sync began. `None`: unknown.
+    pub dropped: Option<Dropped>,
+}
+
+/// The replication thread's interface to the cluster.
+pub trait Cluster {
+    /// Waits for `at_least`, and until this node leads a cluster that has a source. `None` if the node is stopping.
+    fn await_source(&self, at_least: Duration) -> Option<Arc<Source>>;
+
+    /// Whether this node still leads and still replicates from `source`.
+    fn should_replicate(&self, source: &Source) -> bool;
+
+    /// The cluster version.
+    fn version(&self) -> u16;
+
+    /// The source's address, credentials and TLS settings.
+    ///
+    /// # Errors
+    /// The host is invalid, or the TLS files cannot be loaded.
+    fn endpoint(&self, source: &Source) -> Result<Endpoint, String>;
+
+    /// Logs a batch and waits until a quorum has it, on disk if `is_durable`.
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String>;
+
+    /// Updates the link status.
+    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus));
+}
+
+/// Replicates from the configured source whenever this node leads, until the node stops.
+pub fn run_replication(cluster: &impl Cluster) {
+    let (mut backoff, mut last_error) = (Duration::ZERO, String::new());
+    while let Some(source) = cluster.await_source(backoff) {
+        let result = session::replicate(cluster, &source);
+        cluster.report(&mut |report| report.is_connected = false);
+        let Err(error) = result else {
+            (backoff, last_error) = (BACKOFF_MIN, String::new());
+            continue;
+        };
+        // Another leader or a `REPLICAOF` changed the position first. That is not a failure, so just retry.
+        let is_superseded = error.text.starts_with(OVERTAKEN);
+        // Log a repeated error only once.
+        if error.text != last_error && !is_superseded {
+            tracing::warn!(
+                "replication from {}:{} failed: {}",
+                crate::base::config::redact(&source.host),
+                source.port,
+                error.text
+            );
+            last_error.clone_from(&error.text);
+        }
+        cluster.report(&mut |report| report.error.clone_from(&error.text));
+        backoff = match error.is_transient || is_superseded {
+            true => BACKOFF_MIN,
+            false => (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
+        };
+    }
+}
+
+/// Why a connection to the source has ended.
+struct LinkError {
+    text: String,
+    /// The next attempt needs no backoff.
+    is_transient: bool,
+}
+
+impl From<String> for LinkError {
+    fn from(text: String) -> LinkError {
+        LinkError {
+            text,
+            is_transient: false,
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Splits the replication stream into commands.
+//!
+//! Unlike a client, a source cannot be disconnected for a request that is too large: it would send the same request
+//! again. Such a command is skipped in constant memory, and its bytes still count towards the offset.
+
+use crate::base::limits::{
+    BULK_BYTES_MAX, INLINE_BYTES_MAX, RDB_PART_BYTES, SOURCE_COMMAND_BYTES_MAX,
+};
+use crate::net::resp::parse_int;
+
+/// Bytes of the line end after an argument.
+const CRLF_BYTES: usize = 2;
+
+/// Why the arguments of a command were not kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Skipped {
+    TooLarge,
+    /// A line of text, which no server sends to a replica.
+    Inline,
+}
+
+/// Reads one command at a time, from input that may be split anywhere. O(bytes).
+#[derive(Debug)]
+pub struct CommandReader {
+    argument_bytes_max: usize,
+    command_bytes_max: u64,
+    /// The arguments so far, each with its line end, and where each of them ends.
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+    /// The number of arguments not yet started. `None` before the array header.
+    missing: Option<u64>,
+    /// Bytes that the current argument still lacks.
+    argument_left: u64,
+    wire_bytes: u64,
+    skipped: Option<Skipped>,
+}
+
+impl Default for CommandReader {
+    fn default() -> Self {
+        CommandReader {
+            argument_bytes_max: BULK_BYTES_MAX,
+            command_bytes_max: SOURCE_COMMAND_BYTES_MAX as u64,
+            bytes: Vec::new(),
+            ends: Vec::new(),
+            missing: None,
+            argument_left: 0,
+            wire_bytes: 0,
+            skipped: None,
+        }
+    }
+}
+
+impl CommandReader {
+    /// Consumes input up to the end of the current command, and returns how many bytes that was. An incomplete
+    /// header line is left in the input.
+    ///
+    /// # Errors
+    /// The input is not RESP.
+    pub fn feed(&mut self, input: &[u8]) -> Result<usize, String> {
+        let mut rest = input;
+        while !self.is_complete() && !rest.is_empty() {
+            let used = if self.argument_left > 0 {
+                let used = self.argument_left.min(rest.len() as u64) as usize;
+                if self.skipped.is_none() {
+                    self.bytes.extend_from_slice(&rest[..used]);
+                }
+                self.argument_left -= used as u64;
+                used
+            } else if let Some(end) = memchr::memchr(b'\n', rest) {
+                self.header(rest[..end].trim_ascii_end())?;
+                end + 1
+            } else if rest.len() > INLINE_BYTES_MAX {
+                return Err("a header line is too long".into());
+            } else {
+                break;
+            };
+            self.wire_bytes += used as u64;
+            rest = &rest[used..];
+        }
+        Ok(input.len() - rest.len())
+    }
+
+    fn header(&mut self, line: &[u8]) -> Result<(), String> {
+        let number = |digits| {
+            let number = parse_int(digits).and_then(|number| u64::try_from(number).ok());
+            number.ok_or("invalid length")
+        };
+        match (self.missing, line) {
+            (None, [b'*', digits @ ..]) => self.missing = Some(number(digits)?),
+            // An empty line is a keep-alive.
+            (None, _) => {
+                self.missing = Some(0);
+                self.skipped = (!line.is_empty()).then_some(Skipped::Inline);
+            }
+            (Some(missing), [b'$', digits @ ..]) => {
+                let length = number(digits)?;
+                self.missing = Some(missing - 1);
+                self.argument_left = length + CRLF_BYTES as u64;
+                if length > self.argument_bytes_max as u64
+                    || self.wire_bytes + length > self.command_bytes_max
+                {
+                    self.skipped = Some(Skipped::TooLarge);
+                }
+                if self.skipped.is_none() {
+                    self.ends.push(self.bytes.len() + length as usize);
+                }
+            }
+            (Some(_), _) => return Err("expected '$'".into()),
+        }
+        Ok(())
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.missing == Some(0) && self.argument_left == 0
+    }
+
+    /// Bytes of the stream that the current command has taken.
+    pub fn wire_bytes(&self) -> u64 {
+        self.wire_bytes
+    }
+
+    pub fn skipped(&self) -> Option<Skipped> {
+        self.skipped
+    }
+
+    /// The arguments of a complete command. For a skipped command, only those before the limit.
+    pub fn arguments(&self) -> Vec<&[u8]> {
+        let mut start = 0;
+        let argument =
+            |&end: &usize| &self.bytes[std::mem::replace(&mut start, end + CRLF_BYTES)..end];
+        self.ends.iter().map(argument).collect()
+    }
+
+    /// Prepares for the next command.
+    pub fn reset(&mut self) {
+        self.bytes.clear();
+        self.bytes.shrink_to(RDB_PART_BYTES);
+        self.ends.clear();
+        self.ends.shrink_to(RDB_PART_BYTES / size_of::<usize>());
+        (self.missing, self.wire_bytes, self.skipped) = (None, 0, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::resp::encode_command;
+
+    fn read_in_pieces(stream: &[u8], piece_bytes: usize) -> Vec<(String, Option<Skipped>, u64)> {
+        let mut reader = CommandReader {
+            argument_bytes_max: 10,
+            command_bytes_max: 50,
+            ..CommandReader::default()
+        };
+        let (mut pending, mut commands) = (Vec::new(), Vec::new());
+        for piece in stream.chunks(piece_bytes) {
+            pending.extend_from_slice(piece);
+            loop {
+                let used = reader.feed(&pending).unwrap();
+                pending.drain(..used);
+                if !reader.is_complete() {
+                    break;
+                }
+                let line = String::from_utf8(reader.arguments().join(&b' ')).unwrap();
+                commands.push((line, reader.skipped(), reader.wire_bytes()));
+                reader.reset();
+            }
+        }
+        assert!(pending.is_empty());
+        commands
+    }
+
+    #[test]
+    fn oversized_commands_are_skipped_at_any_input_split() {
+        let mut stream = b"\nSET k v\r\n".to_vec();
+        encode_command(&["SET", "k", "eleven\r\n*1\n", "NX"], &mut stream);
+        encode_command(
+            &["DEL", "0123456789", "0123456789", "0123456789"],
+            &mut stream,
+        );
+        encode_command(&["SET", "", "a\r\nb"], &mut stream);
+        let expected = [
+            (String::new(), None, 1),
+            (String::new(), Some(Skipped::Inline), 9),
+            ("SET k".into(), Some(Skipped::TooLarge), 46),
+            (
+                "DEL 0123456789 0123456789".into(),
+                Some(Skipped::TooLarge),
+                64,
+            ),
+            ("SET  a\r\nb".into(), None, 29),
+        ];
+        for piece_bytes in 1..=stream.len() {
+            assert_eq!(read_in_pieces(&stream, piece_bytes), expected);
+        }
+    }
+
+    #[test]
+    fn malformed_input_is_an_error() {
+        let endless = vec![b'*'; INLINE_BYTES_MAX + 1];
+        for input in [&b"*x\r\n"[..], b"*1\r\n:1\r\n", b"*1\r\n$-1\r\n", &endless] {
+            assert!(CommandReader::default().feed(input).is_err());
+        }
+    }
+}

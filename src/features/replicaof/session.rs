@@ -1,0 +1,158 @@
+//! One connection to the source: handshake, `PSYNC`, then a full or partial sync.
+
+use std::time::Duration;
+
+use crate::base::clock;
+use crate::catalog::{Phase, Source, SourcePosition, version};
+use crate::net::resp_client::{Info, Reply, RespClient, await_file};
+
+use super::batch::Batch;
+use super::load::load;
+use super::stream::Stream;
+use super::{Cluster, LinkError};
+
+/// The idle timeout. A source pings every 10 seconds by default, and sends keepalives while it prepares a snapshot.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The Valkey release whose RDB version is the newest that `rdb/` reads. Valkey sends a replica only what its
+/// version can load, and refuses the sync if the data does not fit.
+const VALKEY_VERSION: &str = "9.2.0";
+
+/// The source's reply to `PSYNC`.
+enum Resync {
+    /// A snapshot follows, then the stream from this offset.
+    Full(SourcePosition),
+    /// The stream continues from this offset.
+    Partial(SourcePosition),
+}
+
+/// Replicates over one connection, until the source or the leadership changes.
+///
+/// # Errors
+/// The connection, the sync or a batch failed.
+pub fn replicate(cluster: &impl Cluster, source: &Source) -> Result<(), LinkError> {
+    let endpoint = cluster.endpoint(source)?;
+    let mut remote = endpoint.connect(TIMEOUT)?;
+    handshake(&mut remote)?;
+    let is_cluster_node = is_cluster_node(&mut remote)?;
+    cluster.report(&mut |report| report.is_cluster_node = is_cluster_node);
+    let current = &source.position;
+    let is_synced = current.phase == Phase::Streaming;
+    let is_counted = source.dropped.is_some();
+    let can_resume = is_synced && (is_counted || cluster.version() < version::SECOND);
+    if !can_resume {
+        // A new leader's position may be outdated. An empty batch verifies it, which avoids a needless full sync.
+        Batch::default().commit(cluster, source, current, current, false)?;
+    }
+    let (position, dropped) = match send_psync(&mut remote, current, can_resume)? {
+        Resync::Partial(position) => {
+            if position != *current {
+                // Log the new replication id, since the next batch must start at the logged position.
+                Batch::default().commit(cluster, source, current, &position, false)?;
+            }
+            (position, source.dropped.clone())
+        }
+        Resync::Full(to) => {
+            if is_synced && !can_resume {
+                tracing::warn!(
+                    "full sync from {endpoint}: dropped writes were not counted before the upgrade"
+                );
+            }
+            if is_cluster_node {
+                tracing::warn!(
+                    "{endpoint} is a Redis Cluster node: only the keys of its shard are replicated; quorate import \
+                     copies a whole cluster"
+                );
+            }
+            tracing::info!("full sync from {endpoint} started");
+            let trailer = await_file(&mut remote)?;
+            let loaded = load(cluster, source, &mut remote, &trailer, to)?;
+            tracing::info!(
+                "full sync from {endpoint} finished at offset {}",
+                loaded.0.offset
+            );
+            loaded
+        }
+    };
+    if dropped.is_none() {
+        tracing::warn!(
+            "no offset is acknowledged to {endpoint} until every node is upgraded: WAIT there times out"
+        );
+    }
+    cluster.report(&mut |report| {
+        (report.is_connected, report.last_io_ms) = (true, clock::now_ms());
+        report.offset_received = position.offset;
+        report.error.clear();
+    });
+    Stream::new(cluster, source, position, dropped).replicate(&mut remote)
+}
+
+/// Announces capabilities, but no listening port: a Sentinel would treat this node as a replica that it may
+/// reconfigure.
+fn handshake(remote: &mut RespClient) -> Result<(), String> {
+    let requests: [&[&str]; 3] = [
+        &["PING"],
+        &[
+            "REPLCONF", "capa", "eof", "capa", "psync2", "capa", "quorate",
+        ],
+        &["REPLCONF", "version", VALKEY_VERSION],
+    ];
+    for words in requests {
+        let reply = remote.call(words).map_err(|error| error.to_string())?;
+        // Ignore other errors: an old server rejects options that it does not know.
+        if let Reply::Error(text) = reply
+            && (words[0] == "PING" || text.starts_with("NOAUTH") || text.starts_with("NOPERM"))
+        {
+            return Err(format!("{text} (check masteruser and masterauth)"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the source runs in cluster mode. False if the user may not run `INFO`.
+fn is_cluster_node(remote: &mut RespClient) -> Result<bool, String> {
+    let info = remote
+        .call(&["INFO", "cluster"])
+        .map_err(|error| error.to_string())?;
+    Ok(Info::of(&info).is_cluster() == Some(true))
+}
+
+fn send_psync(
+    remote: &mut RespClient,
+    position: &SourcePosition,
+    can_resume: bool,
+) -> Result<Resync, String> {
+    // `PSYNC` takes the offset of the first missing byte.
+    let next = (position.offset + 1).to_string();
+    let request = match can_resume {
+        true => ["PSYNC", &position.id, &next],
+        false => ["PSYNC", "?", "-1"],
+    };
+    let mut bytes = Vec::new();
+    crate::net::resp::encode_command(&request, &mut bytes);
+    remote.send(&bytes).map_err(|error| error.to_string())?;
+    loop {
+        let line = remote.line().map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&line).into_owned();
+        let words: Vec<&str> = text.split(' ').collect();
+        return match words[..] {
+            // A keepalive.
+            [""] => continue,
+            ["+FULLRESYNC", id, offset] => Ok(Resync::Full(SourcePosition {
+                phase: Phase::Streaming,
+                id: id.to_string(),
+                offset: offset
+                    .parse()
+                    .map_err(|_| format!("invalid offset in the PSYNC reply: {text}"))?,
+                db: 0,
+            })),
+            ["+CONTINUE"] if can_resume => Ok(Resync::Partial(position.clone())),
+            // The source has a new replication id that continues at the same offset.
+            ["+CONTINUE", id] if can_resume => Ok(Resync::Partial(SourcePosition {
+                id: id.to_string(),
+                ..position.clone()
+            })),
+            _ => Err(format!("source rejected PSYNC: {text}")),
+        };
+    }
+}

@@ -1,0 +1,257 @@
+//! Applies the source's replication stream in batches, and acknowledges offsets.
+
+use std::collections::HashSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::base::clock;
+use crate::base::limits::{
+    DATABASES, RDB_PART_BYTES, SOURCE_BATCH_COMMANDS_MAX_VERSION_1, TRANSACTION_BYTES_MAX,
+};
+use crate::catalog::{Dropped, Source, SourcePosition, version};
+use crate::command::is_db_independent;
+use crate::net::resp::encode_command;
+use crate::net::resp::parse_int;
+use crate::net::resp_client::RespClient;
+
+use super::batch::Batch;
+use super::reader::{CommandReader, Skipped};
+use super::translate::{
+    command_at, database, display_name, find, missing_database, with_absolute_expiry,
+};
+use super::{Cluster, LinkError};
+
+/// How often the offset is acknowledged, as by a Redis replica.
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The read timeout, so that acknowledgements are sent while the source is idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Distinct reasons for dropped writes that one connection logs.
+const LOGGED_REASONS_MAX: usize = 1000;
+
+/// The state of applying one connection's command stream.
+pub struct Stream<'c, C> {
+    cluster: &'c C,
+    source: &'c Source,
+    /// The committed position, and the position after the pending batch.
+    position: SourcePosition,
+    next: SourcePosition,
+    /// The writes that were dropped up to `position`. `None` if unknown.
+    dropped: Option<Dropped>,
+    batch: Batch,
+    committed: Instant,
+    in_transaction: bool,
+    /// The source has sent `REPLCONF GETACK`.
+    ack_requested: bool,
+    logged_reasons: HashSet<String>,
+}
+
+/// A reconnect is likely to help.
+fn disconnected(error: io::Error) -> LinkError {
+    LinkError {
+        text: error.to_string(),
+        is_transient: true,
+    }
+}
+
+impl<'c, C: Cluster> Stream<'c, C> {
+    pub fn new(
+        cluster: &'c C,
+        source: &'c Source,
+        position: SourcePosition,
+        dropped: Option<Dropped>,
+    ) -> Self {
+        Stream {
+            cluster,
+            source,
+            next: position.clone(),
+            position,
+            dropped,
+            batch: Batch::default(),
+            committed: Instant::now(),
+            in_transaction: false,
+            ack_requested: false,
+            logged_reasons: HashSet::new(),
+        }
+    }
+
+    /// Applies the stream until the source or the leadership changes, or a full sync is needed.
+    ///
+    /// # Errors
+    /// The connection or a batch failed.
+    pub fn replicate(mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        let first_offset = self.position.offset;
+        self.run(remote).map_err(|mut error| {
+            // Without progress, the same bytes would fail in the same way.
+            error.is_transient |= self.position.offset > first_offset;
+            error
+        })
+    }
+
+    fn run(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        remote
+            .set_timeout(Some(POLL_INTERVAL))
+            .map_err(disconnected)?;
+        let (mut last_ack, mut last_received) = (Instant::now(), Instant::now());
+        let mut reader = CommandReader::default();
+        self.acknowledge(remote)?;
+        loop {
+            self.read_commands(&mut reader, remote)?;
+            if !self.in_transaction && self.next != self.position {
+                self.commit()?;
+            }
+            if self.ack_requested || last_ack.elapsed() >= ACK_INTERVAL {
+                last_ack = Instant::now();
+                self.acknowledge(remote)?;
+            }
+            let needs_full_sync =
+                self.dropped.is_none() && self.cluster.version() >= version::SECOND;
+            if needs_full_sync || !self.cluster.should_replicate(self.source) {
+                return Ok(());
+            }
+            match remote.fill() {
+                Ok(()) => {
+                    last_received = Instant::now();
+                    let now_ms = clock::now_ms();
+                    self.cluster
+                        .report(&mut |report| report.last_io_ms = now_ms);
+                }
+                Err(error)
+                    if error.kind() == io::ErrorKind::TimedOut
+                        && last_received.elapsed() <= IDLE_TIMEOUT => {}
+                Err(error) => return Err(disconnected(error)),
+            }
+        }
+    }
+
+    /// Consumes all complete commands in the input, and commits each full batch.
+    fn read_commands(
+        &mut self,
+        reader: &mut CommandReader,
+        remote: &mut RespClient,
+    ) -> Result<(), String> {
+        loop {
+            let used = reader.feed(remote.pending());
+            remote.consume(used.map_err(|error| format!("protocol error in the stream: {error}"))?);
+            if !reader.is_complete() {
+                break;
+            }
+            let words = reader.arguments();
+            match reader.skipped() {
+                None => self.handle_command(&words)?,
+                Some(Skipped::Inline) => self.drop_write("inline command".into()),
+                Some(Skipped::TooLarge) => {
+                    self.drop_write(format!("'{}' is too large", display_name(&words)));
+                }
+            }
+            self.next.offset += reader.wire_bytes();
+            reader.reset();
+            if self.batch.bytes >= RDB_PART_BYTES && !self.in_transaction {
+                self.commit()?;
+            }
+        }
+        let received = self.next.offset + reader.wire_bytes() + remote.pending().len() as u64;
+        self.cluster
+            .report(&mut |report| report.offset_received = received);
+        Ok(())
+    }
+
+    fn handle_command(&mut self, words: &[&[u8]]) -> Result<(), String> {
+        let Some(name) = words.first() else {
+            return Ok(());
+        };
+        let is = |at: usize, name: &[u8]| {
+            words
+                .get(at)
+                .is_some_and(|word| word.eq_ignore_ascii_case(name))
+        };
+        let has_database = usize::from(self.next.db) < DATABASES;
+        match &name.to_ascii_lowercase()[..] {
+            b"ping" => {}
+            b"replconf" => self.ack_requested = true,
+            b"multi" => self.in_transaction = true,
+            b"exec" => self.in_transaction = false,
+            b"select" => {
+                let db = words.get(1).and_then(|db| parse_int(db));
+                self.next.db = database(db.ok_or("invalid SELECT in the stream")?);
+            }
+            // Valkey replicates the state of slot migrations, which is not data.
+            b"cluster" if is(1, b"setslot") => {}
+            _ if has_database => self.log(words, self.next.db)?,
+            b"flushdb" => {}
+            // `FLUSHALL`, `FUNCTION LOAD`, `PUBLISH` and the like do the same in every database.
+            _ if find(words).is_some_and(|spec| spec.publishes() || is_db_independent(spec)) => {
+                self.log(words, 0)?;
+            }
+            _ => self.drop_write(missing_database(self.next.db)),
+        }
+        Ok(())
+    }
+
+    fn log(&mut self, words: &[&[u8]], db: u8) -> Result<(), String> {
+        let translated = with_absolute_expiry(words, clock::now_ms());
+        let translated: Option<Vec<&[u8]>> = translated
+            .as_ref()
+            .map(|words| words.iter().map(Vec::as_slice).collect());
+        let words = translated.as_deref().unwrap_or(words);
+        let command = match command_at(words, db, || self.cluster.version()) {
+            Ok(command) => command,
+            Err(reason) => {
+                self.drop_write(reason);
+                return Ok(());
+            }
+        };
+        // A transaction that exceeds one batch is applied in several: completely, but not atomically.
+        let is_full = self.batch.bytes + command.len() > TRANSACTION_BYTES_MAX
+            || (self.batch.commands() >= SOURCE_BATCH_COMMANDS_MAX_VERSION_1
+                && self.cluster.version() < version::SECOND);
+        if is_full && !self.batch.is_empty() {
+            self.commit()?;
+        }
+        self.batch.push(command);
+        Ok(())
+    }
+
+    /// Skips and counts an unsupported write, such as a module's command, so that replication can continue.
+    #[cold]
+    fn drop_write(&mut self, reason: String) {
+        self.batch.drop_write(&reason);
+        if self.logged_reasons.len() < LOGGED_REASONS_MAX && !self.logged_reasons.contains(&reason)
+        {
+            tracing::warn!("dropped a write of the source: {reason}");
+            self.logged_reasons.insert(reason);
+        }
+    }
+
+    fn commit(&mut self) -> Result<(), String> {
+        let batch = std::mem::take(&mut self.batch);
+        let is_empty = batch.is_empty();
+        // Pings alone are logged at most once per interval, only so that the logged offset advances.
+        if is_empty && self.committed.elapsed() < ACK_INTERVAL {
+            return Ok(());
+        }
+        let (from, to) = (&self.position, &self.next);
+        self.dropped = batch.commit(self.cluster, self.source, from, to, !is_empty)?;
+        self.committed = Instant::now();
+        self.position = self.next.clone();
+        Ok(())
+    }
+
+    /// Acknowledges the offset up to which a quorum has every write. Repeating an old offset keeps the link alive.
+    fn acknowledge(&mut self, remote: &mut RespClient) -> Result<(), LinkError> {
+        self.ack_requested = false;
+        let offset = match self.dropped.as_ref().map(Dropped::complete_offset) {
+            None => 0,
+            Some(Some(offset)) => offset,
+            // The bytes since the last commit contain no write, so they can be acknowledged too.
+            Some(None) if self.batch.is_empty() && !self.in_transaction => self.next.offset,
+            Some(None) => self.position.offset,
+        };
+        let mut request = Vec::new();
+        encode_command(&["REPLCONF", "ACK", &offset.to_string()], &mut request);
+        remote.send(&request).map_err(disconnected)
+    }
+}

@@ -1,0 +1,269 @@
+//! `CLIENT TRACKING`, `CLIENT CACHING` and `CLIENT TRACKINGINFO`.
+
+use crate::client::{Client, Clients, Flow, Request, reply_now};
+use crate::command::Spec;
+use crate::command::session::{self, Redirect, RedirectLookup, TrackingMode};
+use crate::data::acl::User;
+use crate::net::resp::{Args, Error, Reply, parse_int};
+
+use super::exchange::Tracking;
+
+/// The options of `CLIENT TRACKING`.
+#[derive(Default)]
+struct Options<'a> {
+    is_bcast: bool,
+    opts_in: bool,
+    opts_out: bool,
+    no_loop: bool,
+    redirect: Option<i64>,
+    prefixes: Vec<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    /// Reads `[REDIRECT id] [PREFIX p ..] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
+    fn read(args: Args<'a>) -> Result<Options<'a>, Error> {
+        let mut options = Options::default();
+        let mut at = 3;
+        while at < args.len() {
+            let value = args.at(at + 1);
+            match value {
+                Some(id) if args.is(at, "redirect") => {
+                    if options.redirect.is_some() {
+                        let text = "ERR A client can only redirect to a single other client";
+                        return Err(Error::fixed(text));
+                    }
+                    options.redirect = Some(parse_int(id).ok_or(Error::NOT_INTEGER)?);
+                    at += 1;
+                }
+                Some(prefix) if args.is(at, "prefix") => {
+                    options.prefixes.push(prefix);
+                    at += 1;
+                }
+                _ if args.is(at, "bcast") => options.is_bcast = true,
+                _ if args.is(at, "optin") => options.opts_in = true,
+                _ if args.is(at, "optout") => options.opts_out = true,
+                _ if args.is(at, "noloop") => options.no_loop = true,
+                _ => return Err(Error::SYNTAX),
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+
+    /// Validates the options against the current mode, `before`, and returns the new mode.
+    fn mode(&self, before: TrackingMode) -> Result<TrackingMode, Error> {
+        let was_bcast = before == TrackingMode::Broadcast;
+        let flips_opt = (self.opts_in && before == TrackingMode::OptOut)
+            || (self.opts_out && before == TrackingMode::OptIn);
+        let text = if !self.is_bcast && !self.prefixes.is_empty() {
+            "ERR PREFIX option requires BCAST mode to be enabled"
+        } else if before != TrackingMode::Off && was_bcast != self.is_bcast {
+            "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
+             re-enabling it with a different mode."
+        } else if self.is_bcast && (self.opts_in || self.opts_out) {
+            "ERR OPTIN and OPTOUT are not compatible with BCAST"
+        } else if self.opts_in && self.opts_out {
+            "ERR You can't specify both OPTIN mode and OPTOUT mode"
+        } else if flips_opt {
+            "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
+             re-enabling it with a different mode."
+        } else {
+            return Ok(match (self.is_bcast, self.opts_in, self.opts_out) {
+                (true, ..) => TrackingMode::Broadcast,
+                (_, true, _) => TrackingMode::OptIn,
+                (.., true) => TrackingMode::OptOut,
+                _ => TrackingMode::Reads,
+            });
+        };
+        Err(Error::fixed(text))
+    }
+}
+
+impl Tracking {
+    /// `CLIENT TRACKING ON|OFF [option ..]`. With `REDIRECT`, calls `find_target` with the target's id, and waits until
+    /// every core has responded.
+    ///
+    /// # Errors
+    /// The user may not read all keys with the prefixes.
+    pub fn configure(
+        &mut self,
+        client: &mut Client,
+        request: Request<'_>,
+        find_target: impl FnOnce(u64),
+    ) -> Result<Flow, Error> {
+        let Request { id, args, .. } = request;
+        let options = match Options::read(args) {
+            Ok(options) => options,
+            Err(error) => return Ok(reply_now(client, Err(error))),
+        };
+        if options.is_bcast && !may_track_prefixes(client, &options.prefixes) {
+            let text = "NOPERM No permissions to access a key";
+            return Err(Error::fixed(text));
+        }
+        let lookup = &mut client.session.tracking.redirect_lookup;
+        let redirect = match (options.redirect, *lookup) {
+            (None, _) => None,
+            (Some(session), None) => {
+                *lookup = Some(RedirectLookup::Pending);
+                find_target(session as u64);
+                return Ok(Flow::Wait);
+            }
+            (_, Some(RedirectLookup::Pending)) => return Ok(Flow::Wait),
+            (_, Some(RedirectLookup::NotFound)) => {
+                *lookup = None;
+                let text = "ERR The client ID you want redirect to does not exist";
+                return Ok(reply_now(client, Err(Error::fixed(text))));
+            }
+            (_, Some(RedirectLookup::Found(redirect))) => {
+                *lookup = None;
+                Some(redirect)
+            }
+        };
+        let done = if args.is(2, "on") {
+            self.start_tracking(client, id, &options, redirect)
+        } else if args.is(2, "off") {
+            self.end_tracking(client, id);
+            Ok(())
+        } else {
+            Err(Error::SYNTAX)
+        };
+        Ok(reply_now(client, done.map(|()| Reply::Ok)))
+    }
+
+    fn start_tracking(
+        &mut self,
+        client: &mut Client,
+        id: u64,
+        options: &Options<'_>,
+        redirect: Option<Redirect>,
+    ) -> Result<(), Error> {
+        let tracking = &mut client.session.tracking;
+        let mode = options.mode(tracking.mode())?;
+        let mut prefixes = &options.prefixes[..];
+        if let Some(refused) = self.prefixes.overlap(id, prefixes) {
+            return Err(refused);
+        }
+        if mode == TrackingMode::Broadcast && prefixes.is_empty() {
+            prefixes = &[b""];
+        }
+        let bytes = tracking.bytes + prefixes.iter().map(|one| bytes_of(one)).sum::<usize>();
+        *tracking = session::Tracking::new(mode, options.no_loop, redirect);
+        tracking.bytes = bytes;
+        self.prefixes.register(id, prefixes);
+        client.needs_cleanup = true;
+        Ok(())
+    }
+
+    /// Turns tracking off for a connection, if it is on.
+    pub fn end_tracking(&mut self, client: &mut Client, id: u64) {
+        if client.session.tracking.is_on() {
+            client.session.tracking = session::Tracking::default();
+            self.remove_client(id);
+        }
+    }
+
+    /// The connection of this core with this `CLIENT ID`.
+    pub fn find_client(&self, session: u64, clients: &mut impl Clients) -> Option<Redirect> {
+        let mut found = None;
+        clients.each(&mut |view| {
+            if view.session.id == session {
+                found = Some(Redirect {
+                    session,
+                    core: self.core,
+                    client: view.id,
+                });
+            }
+        });
+        found
+    }
+
+    /// `CLIENT TRACKINGINFO` of connection `id`.
+    pub fn info(&self, client: &Client, id: u64) -> Reply<'static> {
+        let prefixes = self.prefixes.of(id).into_iter().flatten();
+        Reply::Map(vec![
+            Reply::bulk(b"flags"),
+            Reply::Set(flags(&client.session.tracking)),
+            Reply::bulk(b"redirect"),
+            Reply::Int(client.session.tracking.redirected_to()),
+            Reply::bulk(b"prefixes"),
+            Reply::bulks(prefixes.map(|prefix| prefix.to_vec())),
+        ])
+    }
+
+    /// Whether `user` may read all keys with the prefixes of connection `id`.
+    pub fn is_permitted(&self, id: u64, user: &User) -> bool {
+        let mut prefixes = self.prefixes.of(id).into_iter().flatten();
+        prefixes.all(|prefix| may_read_from(user, prefix))
+    }
+}
+
+fn may_read_from(user: &User, prefix: &[u8]) -> bool {
+    let mut selectors = user.selectors().iter();
+    selectors.any(|one| one.may_read_from(prefix))
+}
+
+/// Whether a connection may read every key with one of these prefixes. An empty list means all keys.
+fn may_track_prefixes(client: &Client, prefixes: &[&[u8]]) -> bool {
+    let login = &client.session.login;
+    match (login.user().filter(|_| !login.is_unrestricted()), prefixes) {
+        (None, _) => true,
+        (Some(user), []) => may_read_from(user, b""),
+        (Some(user), prefixes) => prefixes.iter().all(|prefix| may_read_from(user, prefix)),
+    }
+}
+
+/// Approximate memory that a prefix takes in its core's tables.
+fn bytes_of(prefix: &[u8]) -> usize {
+    prefix.len() + 200
+}
+
+/// `CLIENT CACHING YES|NO`
+///
+/// # Errors
+/// The tracking mode does not allow it.
+pub fn set_caching_override(tracking: &mut session::Tracking, args: Args<'_>) -> Result<(), Error> {
+    let text = if !tracking.is_on() {
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT \
+         mode enabled"
+    } else if args.is(2, "yes") && tracking.mode() != TrackingMode::OptIn {
+        "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
+    } else if args.is(2, "no") && tracking.mode() != TrackingMode::OptOut {
+        "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
+    } else if args.is(2, "yes") || args.is(2, "no") {
+        tracking.set_override(true);
+        return Ok(());
+    } else {
+        return Err(Error::SYNTAX);
+    };
+    Err(Error::fixed(text))
+}
+
+/// Clears the `CLIENT CACHING` override after a request. It lasts for a whole transaction, and `CLIENT` subcommands do
+/// not consume it.
+#[cold]
+pub fn clear_caching_override(client: &mut Client, spec: Option<&Spec>, flow: Flow) {
+    let is_client_command = spec.is_some_and(|spec| spec.name.starts_with("client|"));
+    if flow != Flow::Wait && !is_client_command && client.session.transaction.is_none() {
+        client.session.tracking.set_override(false);
+    }
+}
+
+fn flags(tracking: &session::Tracking) -> Vec<Reply<'static>> {
+    let mode = tracking.mode();
+    let has_override = tracking.has_override();
+    let names = [
+        (tracking.is_on(), "on"),
+        (!tracking.is_on(), "off"),
+        (mode == TrackingMode::Broadcast, "bcast"),
+        (mode == TrackingMode::OptIn, "optin"),
+        (mode == TrackingMode::OptIn && has_override, "caching-yes"),
+        (mode == TrackingMode::OptOut, "optout"),
+        (mode == TrackingMode::OptOut && has_override, "caching-no"),
+        (tracking.no_loop, "noloop"),
+        (tracking.is_broken, "broken_redirect"),
+    ];
+    let names = names.into_iter().filter(|(is, _)| *is);
+    names
+        .map(|(_, name)| Reply::bulk(name.as_bytes()))
+        .collect()
+}

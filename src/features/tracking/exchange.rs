@@ -1,0 +1,222 @@
+//! One core's tracking state: the readers of its shard's keys, and the invalidations that wait to be sent.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use crate::base::layout::Layout;
+use crate::base::limits::{CLEANUP_PER_ITERATION_MAX, TRACKING_LEADERLESS_FLUSH_MS};
+use crate::base::slot::{shard_of, slot_of};
+use crate::rt::mesh::Outbox;
+
+use super::message::{ClientRef, Invalidation, Redirected, StaleKeys, TrackingMessage};
+use super::prefixes::Prefixes;
+use super::table::{Readers, Table};
+use super::trackers::Trackers;
+
+/// One core's tracking state.
+pub struct Tracking {
+    pub(super) core: usize,
+    pub(super) layout: Layout,
+    /// Whether any connection of the node tracked at the last [`Tracking::refresh`].
+    pub(super) is_active: bool,
+    pub(super) prefixes: Prefixes,
+    /// The readers of the keys in this core's shard.
+    pub(super) table: Table,
+    /// See `tracking-table-max-keys`.
+    keys_max: usize,
+    /// Pending invalidations for each core, including this one.
+    pub(super) stale: Vec<StaleKeys>,
+    /// Pending messages for `REDIRECT` targets on each core, including this one.
+    pub(super) redirected: Vec<Vec<Redirected>>,
+    /// Every tracking connection of this core must drop its whole cache.
+    pub(super) invalidate_all: bool,
+    /// When everything was last invalidated because the node had no leader, in Unix ms.
+    isolated_flush_ms: Option<u64>,
+}
+
+/// Tracking statistics of one core, or merged from several.
+#[derive(Debug, Default)]
+pub struct TrackingStats {
+    pub clients: usize,
+    pub keys: usize,
+    pub items: usize,
+    /// A set, since several cores may have the same prefix.
+    pub prefixes: HashSet<Arc<[u8]>>,
+}
+
+impl TrackingStats {
+    /// Adds another core's statistics.
+    pub fn merge(&mut self, other: &TrackingStats) {
+        self.clients += other.clients;
+        self.keys += other.keys;
+        self.items += other.items;
+        self.prefixes.extend(other.prefixes.iter().cloned());
+    }
+}
+
+impl Tracking {
+    pub fn new(core: usize, layout: Layout, trackers: Trackers) -> Tracking {
+        Tracking {
+            core,
+            layout,
+            is_active: false,
+            prefixes: Prefixes::new(core, trackers),
+            table: Table::default(),
+            keys_max: 0,
+            stale: (0..layout.cores).map(|_| StaleKeys::default()).collect(),
+            redirected: (0..layout.cores).map(|_| Vec::new()).collect(),
+            invalidate_all: false,
+            isolated_flush_ms: None,
+        }
+    }
+
+    /// Applies `tracking-table-max-keys`, divided evenly among the shards.
+    pub fn set_keys_max(&mut self, keys_max: usize) {
+        self.keys_max = keys_max.div_ceil(self.layout.shards);
+    }
+
+    /// Reads whether any connection of the node tracks. Must precede every message from another core: a tracked read
+    /// may be in it.
+    #[inline]
+    pub fn refresh(&mut self) {
+        self.is_active = self.prefixes.trackers().is_active();
+    }
+
+    /// Whether commands have to be reported, as of the last [`Tracking::refresh`].
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Removes connection `id`, which has closed or turned tracking off.
+    pub fn remove_client(&mut self, id: u64) {
+        self.prefixes.unregister(id);
+    }
+
+    /// Does a bounded amount of cleanup: removes the prefixes of closed connections and evicts excess keys. Returns
+    /// whether more remains.
+    pub fn clean_up(&mut self) -> bool {
+        let more = self.prefixes.clean_up(CLEANUP_PER_ITERATION_MAX);
+        if !self.prefixes.trackers().is_active() {
+            // No client tracks, and one that starts later has read nothing yet.
+            self.table.clear();
+        }
+        more | self.evict(CLEANUP_PER_ITERATION_MAX)
+    }
+
+    /// Evicts and invalidates up to `keys_max` excess keys. Returns whether more may remain.
+    fn evict(&mut self, keys_max: usize) -> bool {
+        for _ in 0..keys_max {
+            let Some(evicted) = self.table.evict(self.keys_max, self.layout.shards) else {
+                return false;
+            };
+            self.notify_readers(evicted, None);
+        }
+        true
+    }
+
+    /// The core of a key's shard.
+    pub(super) fn owner_of(&self, key: &[u8]) -> usize {
+        match self.layout.shards {
+            1 => self.layout.core_of(0),
+            shards => self.layout.core_of(shard_of(slot_of(key), shards)),
+        }
+    }
+
+    /// Records a read of a key in this core's shard.
+    pub(super) fn track_key(&mut self, key: &[u8], by: ClientRef) {
+        self.table.insert(key, by);
+        // If the limit was lowered sharply, `clean_up` evicts the rest over later iterations.
+        self.evict(2);
+    }
+
+    /// Invalidates a changed key of this core's shard for its readers.
+    pub(super) fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
+        if let Some(readers) = self.table.remove(key) {
+            self.notify_readers(readers, by);
+        }
+    }
+
+    fn notify_readers(&mut self, (key, readers): Readers, by: Option<ClientRef>) {
+        let invalidation = Invalidation::keys([&*key].into_iter());
+        for reader in readers {
+            let read = &mut self.stale[reader.core()].read;
+            read.push((reader.client(), by == Some(reader), invalidation.clone()));
+        }
+    }
+
+    /// Queues a changed key for every core that has `BCAST` clients.
+    pub(super) fn broadcast_key(&mut self, key: &[u8], by: Option<ClientRef>) {
+        let mut shared: Option<Arc<[u8]>> = None;
+        for core in 0..self.layout.cores {
+            if self.prefixes.trackers().has_prefixes(core) {
+                let key = shared.get_or_insert_with(|| Arc::from(key));
+                self.stale[core].changed.push((key.clone(), by));
+            }
+        }
+    }
+
+    /// Makes every connection of this core drop its cache, after entire databases changed.
+    pub(super) fn flushed(&mut self) {
+        self.table.clear();
+        self.invalidate_all = true;
+    }
+
+    /// Clears the table while this core's shard is being replaced and serves no reads.
+    pub fn clear_readers(&mut self) {
+        self.table.clear();
+    }
+
+    /// Called about ten times a second. A node without a leader misses changes, so it periodically invalidates
+    /// everything.
+    pub fn check_isolation(&mut self, is_isolated: bool, now_ms: u64) {
+        let last_ms = self.isolated_flush_ms.filter(|_| is_isolated);
+        let is_due = |last_ms: u64| now_ms.abs_diff(last_ms) >= TRACKING_LEADERLESS_FLUSH_MS;
+        self.isolated_flush_ms = last_ms;
+        if is_isolated && last_ms.is_none_or(is_due) {
+            self.isolated_flush_ms = Some(now_ms);
+            self.invalidate_all = true;
+        }
+    }
+
+    /// Sends this iteration's invalidations for another core.
+    pub fn send_to(&mut self, core: usize, out: &mut impl Outbox<TrackingMessage>) {
+        let (stale, redirected) = (&mut self.stale[core], &mut self.redirected[core]);
+        if !stale.is_empty() {
+            out.send(core, TrackingMessage::Stale(std::mem::take(stale)));
+        }
+        if !redirected.is_empty() {
+            out.send(
+                core,
+                TrackingMessage::Redirected(std::mem::take(redirected)),
+            );
+        }
+    }
+
+    /// Whether invalidations are pending for this core's connections.
+    pub(super) fn has_pending(&self) -> bool {
+        self.invalidate_all
+            || !self.stale[self.core].is_empty()
+            || !self.redirected[self.core].is_empty()
+    }
+
+    /// Whether the next iteration has invalidations to send or cleanup to do.
+    pub fn has_work(&self) -> bool {
+        let is_over = self.table.is_over_limit(self.keys_max, self.layout.shards);
+        self.has_pending() || self.prefixes.needs_cleanup() || is_over
+    }
+
+    /// Whether any connection of this core tracks.
+    pub fn has_trackers(&self) -> bool {
+        self.prefixes.clients().next().is_some()
+    }
+
+    pub fn stats(&self) -> TrackingStats {
+        TrackingStats {
+            clients: self.prefixes.clients().count(),
+            keys: self.table.len(),
+            items: self.table.items(),
+            prefixes: self.prefixes.all().cloned().collect(),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Tracking messages between cores, and the invalidations that clients get.
+
+use std::sync::Arc;
+
+use crate::net::resp::{Protocol, encode_array_header, encode_bulk};
+use crate::shard::Caller;
+
+/// The channel on which RESP2 subscribers receive invalidations.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// The width of a per-core client id.
+const CLIENT_BITS: u32 = 56;
+
+/// Identifies a connection within the node, by its core and its client id there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientRef(u64);
+
+impl ClientRef {
+    pub fn new(core: usize, client: u64) -> ClientRef {
+        ClientRef((core as u64) << CLIENT_BITS | client)
+    }
+
+    /// The connection that sent a command. `None` for an internal command.
+    pub fn of(caller: &Caller) -> Option<ClientRef> {
+        let is_connection = caller.client >> CLIENT_BITS == 0;
+        is_connection.then(|| ClientRef::new(caller.origin(), caller.client))
+    }
+
+    pub fn core(self) -> usize {
+        (self.0 >> CLIENT_BITS) as usize
+    }
+
+    pub fn client(self) -> u64 {
+        self.0 & ((1 << CLIENT_BITS) - 1)
+    }
+}
+
+/// A tracking message between cores.
+pub enum TrackingMessage {
+    /// To the keys' owning core: this client has read them.
+    Read(ClientRef, Vec<Box<[u8]>>),
+    /// To the keys' owning core: they were changed, by this client if any.
+    Changed(Option<ClientRef>, Vec<Box<[u8]>>),
+    /// Entire databases have changed: the receiver clears its table and invalidates everything.
+    Flushed,
+    /// The sender's shard was replaced: the receiver invalidates everything.
+    Replaced,
+    /// Invalidations for the receiver's connections.
+    Stale(StaleKeys),
+    /// Invalidations that the sender's connections redirect to the receiver's.
+    Redirected(Vec<Redirected>),
+    /// The redirect targets of these connections of the receiver have closed.
+    Broken(Vec<u64>),
+}
+
+/// Pending invalidations for one core's connections.
+#[derive(Default)]
+pub struct StaleKeys {
+    /// Per reader: its id, whether it made the change itself, and the invalidation.
+    pub(super) read: Vec<(u64, bool, Invalidation)>,
+    /// Changed keys that may match a `BCAST` prefix there, each with its writer.
+    pub(super) changed: Vec<(Arc<[u8]>, Option<ClientRef>)>,
+}
+
+impl StaleKeys {
+    pub fn is_empty(&self) -> bool {
+        self.read.is_empty() && self.changed.is_empty()
+    }
+}
+
+/// An invalidation for a `REDIRECT` target.
+pub struct Redirected {
+    pub(super) to: u64,
+    /// The tracking connection that set the redirect.
+    pub(super) from: u64,
+    pub(super) invalidation: Invalidation,
+}
+
+/// The payload of an invalidation message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Invalidation {
+    /// Keys, as an encoded RESP array.
+    Keys(Arc<[u8]>),
+    Everything,
+}
+
+impl Invalidation {
+    pub fn keys<'k>(keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Invalidation {
+        let mut bytes = Vec::new();
+        encode_array_header(keys.len(), &mut bytes);
+        keys.for_each(|key| encode_bulk(key, &mut bytes));
+        Invalidation::Keys(bytes.into())
+    }
+
+    /// Encodes the message for [`Client::push`](crate::client::Client::push): an `invalidate` push in RESP3, or a
+    /// pub/sub message in RESP2.
+    pub fn message(&self, protocol: Protocol) -> Vec<u8> {
+        let mut message = Vec::new();
+        let null: &[u8] = match protocol {
+            Protocol::Resp3 => {
+                encode_array_header(2, &mut message);
+                encode_bulk(b"invalidate", &mut message);
+                b"_\r\n"
+            }
+            Protocol::Resp2 => {
+                encode_array_header(3, &mut message);
+                encode_bulk(b"message", &mut message);
+                encode_bulk(CHANNEL, &mut message);
+                b"$-1\r\n"
+            }
+        };
+        message.extend_from_slice(match self {
+            Invalidation::Keys(keys) => keys,
+            Invalidation::Everything => null,
+        });
+        message
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_ref_packs_core_and_id() {
+        for (core, client) in [(0, 0), (127, (1 << 56) - 1), (3, 77)] {
+            let at = ClientRef::new(core, client);
+            assert_eq!((at.core(), at.client()), (core, client));
+        }
+    }
+
+    #[test]
+    fn invalidations_are_encoded_as_in_redis() {
+        let keys = Invalidation::keys([&b"a"[..], b"bc"].into_iter());
+        let encoded = |invalidation: &Invalidation, protocol| {
+            let message = invalidation.message(protocol);
+            String::from_utf8(message).unwrap().replace("\r\n", " ")
+        };
+        let array = "*2 $1 a $2 bc ";
+        let resp3 = format!("*2 $10 invalidate {array}");
+        let resp2 = format!("*3 $7 message $20 __redis__:invalidate {array}");
+        assert_eq!(encoded(&keys, Protocol::Resp3), resp3);
+        assert_eq!(encoded(&keys, Protocol::Resp2), resp2);
+        let all = Invalidation::Everything;
+        assert_eq!(encoded(&all, Protocol::Resp3), "*2 $10 invalidate _ ");
+        assert!(encoded(&all, Protocol::Resp2).ends_with("invalidate $-1 "));
+    }
+}

@@ -1,0 +1,117 @@
+//! Observes what the commands on this core read and change.
+//!
+//! A multi-shard command also touches keys that other cores have lent. Those cores are notified at once, before the
+//! keys return, so no read or write comes in between.
+
+use std::collections::BTreeMap;
+
+use crate::command::{Combine, Flags, Group, Route, Spec};
+use crate::data::keyspace::{Change, Event, Events};
+use crate::net::resp::Args;
+use crate::rt::mesh::Outbox;
+use crate::shard::Caller;
+
+use super::exchange::Tracking;
+use super::message::{ClientRef, TrackingMessage};
+
+/// The keyspace events that invalidate a key.
+pub const EVENTS: Events = Events::of(&[
+    Event::Created,
+    Event::Written,
+    Event::ExpirySet,
+    Event::ExpiryRemoved,
+    Event::Removed,
+    Event::Expired,
+    Event::Evicted,
+]);
+
+/// Keys by the cores of their shards.
+type KeysByCore = BTreeMap<usize, Vec<Box<[u8]>>>;
+
+impl Tracking {
+    /// Called after a command, on every shard that ran it, while tracking is active.
+    #[cold]
+    pub fn on_command(
+        &mut self,
+        spec: &Spec,
+        args: Args<'_>,
+        caller: Option<&Caller>,
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
+        // These commands change entire databases on all shards. Every core gets the message before its next read.
+        if spec.route == Route::WriteAll(Combine::First) {
+            self.flushed();
+            self.broadcast(|| TrackingMessage::Flushed, out);
+        }
+        let caller = caller.filter(|caller| caller.is_tracked());
+        if let Some(by) = caller.and_then(ClientRef::of) {
+            self.on_read(by, spec, args, out);
+        }
+    }
+
+    /// Records the keys that a tracking connection's command has read.
+    pub fn on_read(
+        &mut self,
+        by: ClientRef,
+        spec: &Spec,
+        args: Args<'_>,
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
+        // The commands in a script or transaction are reported individually.
+        let has_nested = matches!(spec.group, Group::Scripting | Group::Transactions);
+        if !spec.flags.has(Flags::READONLY) || has_nested {
+            return;
+        }
+        let mut remote = KeysByCore::new();
+        spec.each_key(args, |at| {
+            let key = args.get(at);
+            match self.owner_of(key) {
+                owner if owner == self.core => self.track_key(key, by),
+                owner => remote.entry(owner).or_default().push(key.into()),
+            }
+        });
+        for (core, keys) in remote {
+            let message = TrackingMessage::Read(by, keys);
+            out.send(core, message);
+        }
+    }
+
+    /// Invalidates the keys that a command changed. Called only while tracking is active.
+    #[cold]
+    pub fn on_changes(
+        &mut self,
+        by: Option<ClientRef>,
+        changes: &[Change],
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
+        let mut remote = KeysByCore::new();
+        for change in changes.iter().filter(|change| EVENTS.has(change.event)) {
+            let key = &*change.key.as_bytes();
+            self.broadcast_key(key, by);
+            match self.owner_of(key) {
+                owner if owner == self.core => self.invalidate_key(key, by),
+                owner => remote.entry(owner).or_default().push(key.into()),
+            }
+        }
+        for (core, keys) in remote {
+            let message = TrackingMessage::Changed(by, keys);
+            out.send(core, message);
+        }
+    }
+
+    /// Invalidates everything on all cores, after this core's shard was replaced.
+    pub fn on_shard_replaced(&mut self, out: &mut impl Outbox<TrackingMessage>) {
+        self.invalidate_all = true;
+        self.broadcast(|| TrackingMessage::Replaced, out);
+    }
+
+    fn broadcast(
+        &self,
+        message: impl Fn() -> TrackingMessage,
+        out: &mut impl Outbox<TrackingMessage>,
+    ) {
+        for core in (0..self.layout.cores).filter(|core| *core != self.core) {
+            out.send(core, message());
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! One core's tracking clients, and their `BCAST` prefixes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use indexmap::{IndexMap, IndexSet};
+
+use crate::net::resp::Error;
+
+use super::message::ClientRef;
+use super::trackers::Trackers;
+
+/// One connection's prefixes. They do not overlap, except for the implicit empty prefix, which is added unchecked.
+type ClientPrefixes = BTreeSet<Arc<[u8]>>;
+
+/// The clients registered for a prefix, and its changed keys.
+#[derive(Default)]
+struct PrefixEntry {
+    clients: IndexSet<u64>,
+    changed: Changed,
+}
+
+/// Changed keys in order, each with its writer, or `None` if there were several.
+pub(super) type Changed = BTreeMap<Arc<[u8]>, Option<ClientRef>>;
+
+/// One core's tracking connections and their prefixes.
+pub(super) struct Prefixes {
+    core: usize,
+    trackers: Trackers,
+    /// All tracking connections, including those without prefixes.
+    clients: IndexMap<u64, ClientPrefixes>,
+    by_prefix: BTreeMap<Arc<[u8]>, PrefixEntry>,
+    /// How many prefixes there are of each length.
+    lengths: BTreeMap<usize, usize>,
+    /// Prefixes that have changed keys.
+    changed: BTreeSet<Arc<[u8]>>,
+    /// Prefixes of removed connections that are still in `by_prefix`.
+    pending_removal: Vec<(u64, ClientPrefixes)>,
+}
+
+impl Prefixes {
+    pub fn new(core: usize, trackers: Trackers) -> Prefixes {
+        Prefixes {
+            core,
+            trackers,
+            clients: IndexMap::new(),
+            by_prefix: BTreeMap::new(),
+            lengths: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            pending_removal: Vec::new(),
+        }
+    }
+
+    pub fn trackers(&self) -> &Trackers {
+        &self.trackers
+    }
+
+    /// Registers connection `id` as tracking, and adds these prefixes to its existing ones.
+    pub fn register(&mut self, id: u64, prefixes: &[&[u8]]) {
+        if !self.clients.contains_key(&id) {
+            self.trackers.add_client();
+        }
+        let registered = self.clients.entry(id).or_default();
+        for prefix in prefixes {
+            let prefix: Arc<[u8]> = (*prefix).into();
+            if !registered.insert(prefix.clone()) {
+                continue;
+            }
+            let entry = self.by_prefix.entry(prefix.clone()).or_default();
+            if entry.clients.insert(id) && entry.clients.len() == 1 {
+                *self.lengths.entry(prefix.len()).or_default() += 1;
+                self.trackers.set_has_prefixes(self.core, true);
+            }
+        }
+    }
+
+    /// Unregisters connection `id`. Its prefixes are removed later by [`Prefixes::clean_up`].
+    pub fn unregister(&mut self, id: u64) {
+        if let Some(registered) = self.clients.swap_remove(&id) {
+            self.trackers.remove_client();
+            if !registered.is_empty() {
+                self.pending_removal.push((id, registered));
+            }
+        }
+    }
+
+    /// Removes up to `prefixes_max` prefixes of unregistered connections. Returns whether more remain.
+    pub fn clean_up(&mut self, prefixes_max: usize) -> bool {
+        for _ in 0..prefixes_max {
+            let Some((id, registered)) = self.pending_removal.last_mut() else {
+                return false;
+            };
+            let id = *id;
+            match registered.pop_last() {
+                // The connection has registered this prefix again.
+                Some(prefix) if self.of(id).is_some_and(|now| now.contains(&prefix)) => {}
+                Some(prefix) => self.remove_prefix(id, &prefix),
+                None => drop(self.pending_removal.pop()),
+            }
+        }
+        !self.pending_removal.is_empty()
+    }
+
+    fn remove_prefix(&mut self, id: u64, prefix: &[u8]) {
+        let Some(entry) = self.by_prefix.get_mut(prefix) else {
+            return;
+        };
+        entry.clients.swap_remove(&id);
+        if !entry.clients.is_empty() {
+            return;
+        }
+        self.by_prefix.remove(prefix);
+        self.trackers
+            .set_has_prefixes(self.core, !self.by_prefix.is_empty());
+        if let Some(count) = self.lengths.get_mut(&prefix.len()) {
+            *count -= 1;
+            if *count == 0 {
+                self.lengths.remove(&prefix.len());
+            }
+        }
+    }
+
+    pub fn needs_cleanup(&self) -> bool {
+        !self.pending_removal.is_empty()
+    }
+
+    /// Connections that track.
+    pub fn clients(&self) -> impl Iterator<Item = u64> {
+        self.clients.keys().copied()
+    }
+
+    /// The prefixes of connection `id`.
+    pub fn of(&self, id: u64) -> Option<&ClientPrefixes> {
+        self.clients.get(&id)
+    }
+
+    /// Every prefix registered on this core.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<[u8]>> {
+        self.by_prefix.keys()
+    }
+
+    /// Records a changed key under each matching prefix. O(distinct prefix lengths).
+    pub fn change(&mut self, key: &Arc<[u8]>, by: Option<ClientRef>) {
+        for (length, _) in self.lengths.range(..=key.len()) {
+            let found = self.by_prefix.get_key_value(&key[..*length]);
+            let Some(prefix) = found.map(|(prefix, _)| prefix.clone()) else {
+                continue;
+            };
+            if let Some(entry) = self.by_prefix.get_mut(&prefix) {
+                let changed = entry.changed.entry(key.clone()).or_insert(by);
+                if *changed != by {
+                    *changed = None;
+                }
+            }
+            self.changed.insert(prefix);
+        }
+    }
+
+    /// Takes the changed keys of each prefix in order, with the prefix's clients.
+    pub fn take_changed(&mut self) -> Vec<(Vec<u64>, Changed)> {
+        let prefixes = std::mem::take(&mut self.changed);
+        let entries = prefixes.iter().filter_map(|prefix| {
+            let entries = self.by_prefix.get_mut(prefix)?;
+            let by = entries.clients.iter().copied().collect();
+            Some((by, std::mem::take(&mut entries.changed)))
+        });
+        entries.collect()
+    }
+
+    /// The error if these prefixes overlap each other or those of connection `id`, which would invalidate a key twice.
+    /// O(n log n).
+    pub fn overlap(&self, id: u64, prefixes: &[&[u8]]) -> Option<Error> {
+        let overlaps = overlapping(prefixes);
+        prefixes.iter().enumerate().find_map(|(at, prefix)| {
+            let registered = self
+                .of(id)
+                .and_then(|registered| overlapped(registered, prefix));
+            if let Some(other) = registered {
+                return Some(overlap_error(prefix, "an existing", other));
+            }
+            // The first one that overlaps does so with a later one.
+            let mut later = prefixes[at + 1..].iter().filter(|_| overlaps[at]);
+            let other = later.find(|other| other.starts_with(prefix) || prefix.starts_with(other));
+            other.map(|other| overlap_error(prefix, "another provided", other))
+        })
+    }
+}
+
+fn overlap_error(prefix: &[u8], which: &str, other: &[u8]) -> Error {
+    let text = String::from_utf8_lossy;
+    Error::new(format!(
+        "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
+        text(prefix),
+        text(other)
+    ))
+}
+
+/// A registered prefix that starts with `prefix`, or that `prefix` starts with.
+fn overlapped<'o>(registered: &'o ClientPrefixes, prefix: &[u8]) -> Option<&'o [u8]> {
+    // Only the neighbours need checking: strings with a common prefix are contiguous in sort order.
+    let before = registered.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(prefix)));
+    let after = registered.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+    let empty = registered.first().filter(|first| first.is_empty());
+    let before = { before }
+        .next_back()
+        .filter(|other| prefix.starts_with(other));
+    let after = { after }.next().filter(|other| other.starts_with(prefix));
+    empty.or(before).or(after).map(|other| &**other)
+}
+
+/// For each prefix, whether it overlaps another.
+fn overlapping(prefixes: &[&[u8]]) -> Vec<bool> {
+    let mut overlaps = vec![false; prefixes.len()];
+    let mut sorted: Vec<usize> = (0..prefixes.len()).collect();
+    sorted.sort_by_key(|at| prefixes[*at]);
+    // A stack in which each prefix extends the one below it.
+    let mut open: Vec<usize> = Vec::new();
+    for at in sorted {
+        while open
+            .pop_if(|last| !prefixes[at].starts_with(prefixes[*last]))
+            .is_some()
+        {}
+        if let Some(last) = open.last() {
+            (overlaps[*last], overlaps[at]) = (true, true);
+        }
+        open.push(at);
+    }
+    overlaps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn none() -> Prefixes {
+        Prefixes::new(0, Trackers::new(2))
+    }
+
+    fn words(line: &str) -> Vec<&[u8]> {
+        line.split_whitespace().map(str::as_bytes).collect()
+    }
+
+    #[test]
+    fn prefixes_of_a_connection_do_not_overlap() {
+        let mut prefixes = none();
+        prefixes.register(1, &words("foo bar x"));
+        prefixes.register(2, &words("a"));
+        for (given, expected) in [
+            ("a baz fob", None),
+            ("fo", Some("'fo' overlaps with an existing prefix 'foo'")),
+            (
+                "q foob",
+                Some("'foob' overlaps with an existing prefix 'foo'"),
+            ),
+            ("x", Some("'x' overlaps with an existing prefix 'x'")),
+            (
+                "q z y zz q",
+                Some("'q' overlaps with another provided prefix 'q'"),
+            ),
+            (
+                "qa s q qb",
+                Some("'qa' overlaps with another provided prefix 'q'"),
+            ),
+        ] {
+            let error = prefixes.overlap(1, &words(given));
+            let message = error.map(|error| error.0.to_string()).unwrap_or_default();
+            match expected {
+                None => assert_eq!(message, "", "{given}"),
+                Some(expected) => assert!(message.contains(expected), "{given}: {message}"),
+            }
+        }
+        // As in Redis, the empty prefix is added unchecked, and then overlaps every other.
+        prefixes.register(1, &[b""]);
+        let message = prefixes.overlap(1, &[b"zz"]).unwrap().0;
+        assert!(message.contains("existing prefix ''"), "{message}");
+    }
+
+    #[test]
+    fn a_change_is_reported_once_per_prefix() {
+        let mut prefixes = none();
+        prefixes.register(1, &words("user: job:"));
+        prefixes.register(2, &words("user:"));
+        prefixes.register(3, &[b""]);
+        let (one, other) = (Some(ClientRef::new(0, 1)), Some(ClientRef::new(0, 2)));
+        for (key, by) in [
+            ("user:2", one),
+            ("user:1", one),
+            ("user:2", one),
+            ("job:1", one),
+            ("job:1", other),
+            ("us", None),
+        ] {
+            prefixes.change(&key.as_bytes().into(), by);
+        }
+        let mut actual = Vec::new();
+        for (by, changed) in prefixes.take_changed() {
+            let keys = changed.into_iter();
+            let keys = keys.map(|(key, by)| (String::from_utf8_lossy(&key).into_owned(), by));
+            actual.push((by, keys.collect::<Vec<_>>()));
+        }
+        let entry = |key: &str, by| (key.to_string(), by);
+        let users = [entry("user:1", one), entry("user:2", one)];
+        let all = [entry("job:1", None), entry("us", None)];
+        let all = all.into_iter().chain(users.clone()).collect();
+        let expected = [
+            (vec![3], all),
+            (vec![1], vec![entry("job:1", None)]),
+            (vec![1, 2], users.to_vec()),
+        ];
+        assert_eq!(actual, expected);
+        assert!(prefixes.take_changed().is_empty());
+    }
+
+    #[test]
+    fn cleanup_removes_all_state_of_unregistered_clients() {
+        let mut prefixes = none();
+        prefixes.register(1, &words("a b c"));
+        prefixes.register(2, &words("c"));
+        prefixes.register(3, &[]);
+        let trackers = prefixes.trackers().clone();
+        prefixes.unregister(1);
+        prefixes.unregister(1);
+        // The client registers again before the cleanup.
+        prefixes.register(1, &words("b"));
+        assert!(prefixes.clean_up(1));
+        while prefixes.clean_up(1) {}
+        let remaining: Vec<&[u8]> = prefixes.all().map(|prefix| &**prefix).collect();
+        assert_eq!(remaining, [b"b", b"c"]);
+        assert!(trackers.has_prefixes(0) && !trackers.has_prefixes(1) && trackers.is_active());
+        (1..4).for_each(|id| prefixes.unregister(id));
+        while prefixes.clean_up(1) {}
+        assert!(!trackers.has_prefixes(0) && !trackers.is_active());
+        assert!(prefixes.by_prefix.is_empty() && prefixes.lengths.is_empty());
+    }
+}

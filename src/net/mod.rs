@@ -1,0 +1,9 @@
+//! Protocols and clients that know nothing of the keyspace: RESP, TLS, HTTP requests and peer discovery.
+//!
+//! The transport between nodes is in `raft/network`, and client connections are in `server/socket`.
+
+pub mod discovery;
+pub(crate) mod http_client;
+pub mod resp;
+pub mod resp_client;
+pub mod tls;

@@ -1,0 +1,206 @@
+//! The reply parser: a tokenizer, and functions that measure a reply or parse it into its owned form.
+
+use super::number::{parse_double, parse_int};
+use super::owned::Reply;
+
+/// Nesting depth of an owned reply. The engine's own replies go three deep.
+const DEPTH_MAX: usize = 32;
+
+/// A scalar, or the header of an aggregate whose elements follow. Numbers are left as text.
+#[derive(Debug, Clone, Copy)]
+pub enum Token<'b> {
+    Status(&'b [u8]),
+    Error(&'b [u8]),
+    Int(&'b [u8]),
+    Double(&'b [u8]),
+    BigNumber(&'b [u8]),
+    Bool(bool),
+    Bulk(&'b [u8]),
+    /// Begins with three bytes of format and a colon.
+    Verbatim(&'b [u8]),
+    Null,
+    NullBulk,
+    NullArray,
+    Array(usize),
+    Push(usize),
+    Set(usize),
+    /// The number of pairs.
+    Map(usize),
+    /// A line whose type byte is not RESP's.
+    Unknown,
+}
+
+impl<'b> Token<'b> {
+    /// Takes the first token off `rest`. `None` if it is incomplete, or its length is not a number.
+    #[inline]
+    pub fn take(rest: &mut &'b [u8]) -> Option<Token<'b>> {
+        let (kind, text, used) = reply_line(rest)?;
+        *rest = rest.get(used..)?;
+        // The inner `None` is a negative length.
+        let length = || Some(usize::try_from(parse_int(text)?).ok());
+        let mut string = |token: fn(&'b [u8]) -> Token<'b>| {
+            let Some(length) = length()? else {
+                return Some(Token::NullBulk);
+            };
+            let (content, after) = rest.split_at_checked(length)?;
+            *rest = after.get(2..)?;
+            Some(token(content))
+        };
+        Some(match kind {
+            b'+' => Token::Status(text),
+            b'-' => Token::Error(text),
+            b':' => Token::Int(text),
+            b',' => Token::Double(text),
+            b'(' => Token::BigNumber(text),
+            b'#' => Token::Bool(text == b"t"),
+            b'_' => Token::Null,
+            b'$' => string(Token::Bulk)?,
+            b'=' => string(Token::Verbatim)?,
+            b'*' => length()?.map_or(Token::NullArray, Token::Array),
+            b'>' => length()?.map_or(Token::NullArray, Token::Push),
+            b'~' => length()?.map_or(Token::NullArray, Token::Set),
+            b'%' => length()?.map_or(Token::NullArray, Token::Map),
+            _ => Token::Unknown,
+        })
+    }
+}
+
+/// The type byte and text of the first line, and its length with the CRLF.
+#[inline]
+pub fn reply_line(bytes: &[u8]) -> Option<(u8, &[u8], usize)> {
+    let (kind, rest) = bytes.split_first()?;
+    let end = memchr::memchr(b'\r', rest)?;
+    Some((*kind, &rest[..end], end + 3))
+}
+
+/// The length of the first reply in `bytes`, if it is complete. O(elements), at any depth.
+pub fn reply_bytes(bytes: &[u8]) -> Option<usize> {
+    let (mut rest, mut missing) = (bytes, 1usize);
+    while missing > 0 {
+        missing = (missing - 1).saturating_add(match Token::take(&mut rest)? {
+            Token::Array(count) | Token::Push(count) | Token::Set(count) => count,
+            Token::Map(pairs) => pairs.saturating_mul(2),
+            _ => 0,
+        });
+    }
+    Some(bytes.len() - rest.len())
+}
+
+/// The first reply or push message in `bytes`. `None` if it is incomplete, malformed or nested too deeply.
+pub fn parse(mut bytes: &[u8]) -> Option<Reply> {
+    take_reply(&mut bytes, DEPTH_MAX)
+}
+
+fn take_reply(rest: &mut &[u8], depth: usize) -> Option<Reply> {
+    let lossy = |text| String::from_utf8_lossy(text).into_owned();
+    let token = Token::take(rest)?;
+    // Collecting into an `Option` reserves nothing for the claimed count.
+    let mut item = || take_reply(rest, depth.checked_sub(1)?);
+    Some(match token {
+        Token::Status(text) => Reply::Status(lossy(text)),
+        Token::Error(text) => Reply::Error(lossy(text)),
+        Token::Int(text) => Reply::Int(parse_int(text)?),
+        Token::Double(text) => Reply::Double(parse_double(text)?),
+        Token::Bool(value) => Reply::Bool(value),
+        Token::Null | Token::NullBulk | Token::NullArray => Reply::Nil,
+        // A script's big number becomes a string, as in RESP2.
+        Token::Bulk(bytes) | Token::BigNumber(bytes) => Reply::Bytes(bytes.to_vec()),
+        Token::Verbatim(text) => Reply::Bytes(text.get(4..)?.to_vec()),
+        Token::Array(count) | Token::Push(count) => {
+            Reply::Array((0..count).map(|_| item()).collect::<Option<_>>()?)
+        }
+        Token::Set(count) => Reply::Set((0..count).map(|_| item()).collect::<Option<_>>()?),
+        Token::Map(count) => Reply::Map(
+            (0..count)
+                .map(|_| Some((item()?, item()?)))
+                .collect::<Option<_>>()?,
+        ),
+        Token::Unknown => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::resp::{self, Protocol, encode};
+
+    fn encoded(reply: &resp::Reply<'_>, protocol: Protocol) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode(reply, protocol, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn encoded_replies_round_trip() {
+        use Reply::*;
+        let bulk = |text: &str| resp::Reply::bulk_owned(text);
+        let value = |text: &str| Bytes(text.into());
+        for (reply, expected) in [
+            (resp::Reply::Ok, Status("OK".into())),
+            (resp::Reply::Simple("PONG"), Status("PONG".into())),
+            (resp::Reply::Int(-7), Int(-7)),
+            (resp::Reply::BulkInt(70), value("70")),
+            (resp::Reply::Double(1.5), Double(1.5)),
+            (
+                resp::Reply::Double(f64::NEG_INFINITY),
+                Double(f64::NEG_INFINITY),
+            ),
+            (resp::Reply::Bool(true), Bool(true)),
+            (resp::Reply::Null, Nil),
+            (resp::Reply::NullArray, Nil),
+            (bulk("a\r\nb"), value("a\r\nb")),
+            (bulk(""), value("")),
+            (
+                resp::Reply::Verbatim("two\nlines".into()),
+                value("two\nlines"),
+            ),
+            (
+                resp::Error::new("ERR no").into(),
+                Reply::Error("ERR no".into()),
+            ),
+            (
+                resp::Reply::Array(vec![
+                    resp::Reply::Map(vec![bulk("k"), resp::Reply::Int(1)]),
+                    resp::Reply::Set(vec![resp::Reply::Null]),
+                    resp::Reply::Array(vec![]),
+                ]),
+                Array(vec![
+                    Map(vec![(value("k"), Int(1))]),
+                    Set(vec![Nil]),
+                    Array(vec![]),
+                ]),
+            ),
+        ] {
+            let mut bytes = encoded(&reply, Protocol::Resp3);
+            let length = bytes.len();
+            for end in 0..length {
+                assert_eq!(
+                    reply_bytes(&bytes[..end]),
+                    None,
+                    "{expected:?} cut at {end}"
+                );
+                assert_eq!(parse(&bytes[..end]), None, "{expected:?} cut at {end}");
+            }
+            bytes.extend_from_slice(b":1\r\n");
+            assert_eq!(reply_bytes(&bytes), Some(length), "{expected:?}");
+            assert_eq!(parse(&bytes), Some(expected));
+        }
+        let null = encoded(&resp::Reply::Null, Protocol::Resp2);
+        assert_eq!((reply_bytes(&null), parse(&null)), (Some(5), Some(Nil)));
+    }
+
+    #[test]
+    fn excessive_nesting_is_rejected() {
+        let deep = [&b"*1\r\n".repeat(100_000)[..], b":1\r\n"].concat();
+        assert_eq!(reply_bytes(&deep), Some(deep.len()));
+        assert_eq!(parse(&deep), None);
+    }
+
+    #[test]
+    fn claimed_lengths_reserve_nothing() {
+        for kind in ["$", "*", "~", "%"] {
+            let huge = format!("{kind}{}\r\n:1\r\n", i64::MAX).into_bytes();
+            assert_eq!((reply_bytes(&huge), parse(&huge)), (None, None), "{kind}");
+        }
+    }
+}

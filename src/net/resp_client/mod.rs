@@ -1,0 +1,281 @@
+//! A blocking RESP client for other servers, over TCP, TLS or a Unix socket.
+//!
+//! Invariants
+//! - Every call blocks, so nothing here runs on a serving core.
+//! - Reads and writes time out ([`RespClient::set_timeout`]).
+//! - A length that a server claims reserves no memory.
+//!
+//! Not done here: parsing (`resp/`), and which commands are sent (`replicaof/`, `tools/`).
+
+mod endpoint;
+mod info;
+mod reply;
+mod url;
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use rustls::{ClientConnection, StreamOwned};
+
+use crate::base::limits::BULK_BYTES_MAX;
+use crate::net::resp::{encode_command, parse, reply_bytes};
+
+pub use endpoint::Endpoint;
+pub use info::Info;
+pub use url::Url;
+
+pub use crate::net::resp::owned::Reply;
+
+/// Bytes that are read at a time.
+const READ_BYTES: usize = 64 * 1024;
+
+/// Maximum sizes of a line and of a reply. A reply must fit the largest value with its framing.
+const LINE_BYTES_MAX: usize = 64 * 1024;
+const REPLY_BYTES_MAX: usize = 2 * BULK_BYTES_MAX;
+
+enum Stream {
+    Plain(TcpStream),
+    Unix(UnixStream),
+    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+}
+
+/// A blocking connection to a RESP server.
+pub struct RespClient {
+    stream: Stream,
+    /// The receive buffer. Bytes before `consumed` have been processed.
+    input: Vec<u8>,
+    consumed: usize,
+}
+
+impl RespClient {
+    fn new(stream: Stream) -> RespClient {
+        RespClient {
+            stream,
+            input: Vec::new(),
+            consumed: 0,
+        }
+    }
+
+    /// Sets the read and write timeouts. `None` disables them.
+    ///
+    /// # Errors
+    /// The socket options cannot be set.
+    pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
+        match &self.stream {
+            Stream::Plain(stream) => set_timeout(stream, timeout),
+            Stream::Tls(stream) => set_timeout(&stream.sock, timeout),
+            Stream::Unix(stream) => {
+                stream.set_read_timeout(timeout)?;
+                stream.set_write_timeout(timeout)
+            }
+        }
+    }
+
+    /// Sends raw bytes.
+    ///
+    /// # Errors
+    /// The write fails or times out.
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match &mut self.stream {
+            Stream::Plain(stream) => stream.write_all(bytes),
+            Stream::Unix(stream) => stream.write_all(bytes),
+            Stream::Tls(stream) => stream.write_all(bytes).and_then(|()| stream.flush()),
+        }
+    }
+
+    /// Sends a request and waits for its reply.
+    ///
+    /// # Errors
+    /// Only I/O and protocol errors. An error reply is returned as a [`Reply`].
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
+        let mut request = Vec::new();
+        encode_command(args, &mut request);
+        self.send(&request)?;
+        self.reply()
+    }
+
+    /// Reads the next reply.
+    ///
+    /// # Errors
+    /// The read fails or times out, the server closes the connection, or the reply is invalid.
+    pub fn reply(&mut self) -> io::Result<Reply> {
+        let length = self.await_reply()?;
+        let bytes = &self.input[self.consumed..self.consumed + length];
+        let reply = parse(bytes).ok_or(io::ErrorKind::InvalidData)?;
+        self.consumed += length;
+        Ok(reply)
+    }
+
+    /// Discards the next reply. Returns its message if it is an error.
+    ///
+    /// # Errors
+    /// As [`RespClient::reply`].
+    pub fn skip_reply(&mut self) -> io::Result<Option<String>> {
+        let length = self.await_reply()?;
+        let bytes = &self.input[self.consumed..self.consumed + length];
+        let error = match bytes {
+            [b'-', text @ .., _, _] => Some(String::from_utf8_lossy(text).into_owned()),
+            _ => None,
+        };
+        self.consumed += length;
+        Ok(error)
+    }
+
+    #[inline]
+    fn await_reply(&mut self) -> io::Result<usize> {
+        loop {
+            if let Some(length) = reply_bytes(&self.input[self.consumed..]) {
+                return Ok(length);
+            }
+            self.fill_to(REPLY_BYTES_MAX)?;
+        }
+    }
+
+    /// Reads the next line, without its terminator.
+    ///
+    /// # Errors
+    /// As [`RespClient::reply`].
+    pub fn line(&mut self) -> io::Result<Vec<u8>> {
+        loop {
+            let rest = &self.input[self.consumed..];
+            if let Some(end) = memchr::memchr(b'\n', rest) {
+                let line = rest[..end].trim_ascii_end().to_vec();
+                self.consumed += end + 1;
+                return Ok(line);
+            }
+            self.fill_to(LINE_BYTES_MAX)?;
+        }
+    }
+
+    /// Reads more input, or fails if more than `bytes_max` bytes are already pending.
+    #[inline]
+    fn fill_to(&mut self, bytes_max: usize) -> io::Result<()> {
+        if self.pending().len() > bytes_max {
+            let text = "reply too large";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        self.fill()
+    }
+
+    /// The received bytes that are not consumed yet.
+    pub fn pending(&self) -> &[u8] {
+        &self.input[self.consumed..]
+    }
+
+    /// Marks `count` pending bytes as consumed.
+    pub fn consume(&mut self, count: usize) {
+        self.consumed += count;
+    }
+
+    /// Prepends `bytes` to the pending input.
+    pub fn put_back(&mut self, bytes: &[u8]) {
+        self.input.drain(..self.consumed);
+        self.consumed = 0;
+        self.input.splice(0..0, bytes.iter().copied());
+    }
+
+    /// Blocks until more input arrives.
+    ///
+    /// # Errors
+    /// As [`RespClient::reply`].
+    pub fn fill(&mut self) -> io::Result<()> {
+        if self.consumed > 0 {
+            self.input.drain(..self.consumed);
+            self.consumed = 0;
+        }
+        let before = self.input.len();
+        // Double the read size, so that a long reply is not rescanned for every packet.
+        self.input.resize(before + READ_BYTES.max(before), 0);
+        let read = self.stream.read(&mut self.input[before..]);
+        self.input.truncate(before + *read.as_ref().unwrap_or(&0));
+        match read? {
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn set_timeout(stream: &TcpStream, timeout: Option<Duration>) -> io::Result<()> {
+    stream.set_read_timeout(timeout)?;
+    stream.set_write_timeout(timeout)
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let read = match self {
+                Stream::Plain(stream) => stream.read(buffer),
+                Stream::Unix(stream) => stream.read(buffer),
+                Stream::Tls(stream) => stream.read(buffer),
+            };
+            match read {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // The kernel reports a socket timeout as `EAGAIN`.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "read timed out"));
+                }
+                read => return read,
+            }
+        }
+    }
+}
+
+impl Read for RespClient {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let pending = &self.input[self.consumed..];
+        if pending.is_empty() {
+            return self.stream.read(buffer);
+        }
+        let count = pending.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&pending[..count]);
+        self.consumed += count;
+        Ok(count)
+    }
+}
+
+/// Requests a full sync. The RDB file is then the next input, followed by the returned [`Trailer`].
+///
+/// # Errors
+/// The server's error reply, or the I/O error.
+pub fn synchronize(client: &mut RespClient) -> Result<Trailer, String> {
+    let failed = |error: io::Error| error.to_string();
+    // Error replies are ignored: both options are optional.
+    client.call(&["REPLCONF", "capa", "eof"]).map_err(failed)?;
+    client
+        .call(&["REPLCONF", "rdb-only", "1"])
+        .map_err(failed)?;
+    client.send(b"SYNC\r\n").map_err(failed)?;
+    await_file(client)
+}
+
+/// The data that follows an RDB file in a full sync.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trailer {
+    /// The file's length was given, so the replication stream follows directly.
+    Stream,
+    /// This EOF marker, which shows that the file is complete.
+    EofMarker(Vec<u8>),
+}
+
+/// Waits for the header of an RDB transfer: `$<length>` or `$EOF:<marker>`.
+///
+/// # Errors
+/// The server's error reply, or the I/O error.
+pub fn await_file(client: &mut RespClient) -> Result<Trailer, String> {
+    loop {
+        let line = client.line().map_err(|error| error.to_string())?;
+        return match &line[..] {
+            // The server sends empty lines as keepalives while it writes the file.
+            [] => continue,
+            [b'$', b'E', b'O', b'F', b':', marker @ ..] => Ok(Trailer::EofMarker(marker.to_vec())),
+            [b'$', ..] => Ok(Trailer::Stream),
+            [b'-', text @ ..] => Err(String::from_utf8_lossy(text).into_owned()),
+            other => Err(format!("unexpected reply: {}", other.escape_ascii())),
+        };
+    }
+}

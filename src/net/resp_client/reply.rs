@@ -1,0 +1,34 @@
+//! Lenient accessors for the replies of other servers, whose shapes are not guaranteed.
+
+use crate::net::resp::owned::Reply;
+
+impl Reply {
+    /// The bytes of a status or a string; empty for anything else.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        self.as_bytes().unwrap_or_default()
+    }
+
+    /// Those bytes as lossy text, or the text of an error.
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Reply::Error(text) => text.clone(),
+            _ => String::from_utf8_lossy(self.bytes()).into_owned(),
+        }
+    }
+
+    /// The value of a name in a RESP2 map, which is an array of names and values.
+    pub(crate) fn field(&self, name: &str) -> Option<&Reply> {
+        let mut pairs = self.items().chunks_exact(2);
+        pairs
+            .find(|pair| pair[0].bytes() == name.as_bytes())
+            .map(|pair| &pair[1])
+    }
+
+    /// Turns an error reply into `Err`.
+    pub(crate) fn ok(self) -> Result<Reply, String> {
+        match self {
+            Reply::Error(text) => Err(text),
+            reply => Ok(reply),
+        }
+    }
+}

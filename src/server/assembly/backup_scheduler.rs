@@ -1,0 +1,277 @@
+//! The thread that makes scheduled backups: `backup-dir`, `backup-every` and `backup-keep`.
+//!
+//! Time is divided into periods of `backup-every`, aligned on all nodes, and each period gets one backup. The backup
+//! location is the only record of that, so a restarted node does not repeat a backup, and nodes that share a location
+//! make one between them. The leader makes it; another node takes over if the leader has not.
+//! A backup that is dated in the future is reported, and otherwise ignored.
+//! Each group of a partitioned cluster has a location of its own (`storage/backup_store/groups.rs`).
+
+use std::sync::{Arc, Condvar};
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Sender, bounded};
+
+use crate::base::clock;
+use crate::base::config::{BackupPlan, Config};
+use crate::base::metrics::BackupInfo;
+use crate::base::slot::SlotRange;
+use crate::base::sync::{Mutex, unpoisoned};
+use crate::psync::{FORMING, Pipe, PipeReader};
+use crate::raft::NOTHING_APPLIED;
+use crate::storage::backup_store::{self, Copied, Location, StoredBackup};
+
+/// The delay before a failed backup is retried.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// The longest that a follower waits for the leader's backup before making its own.
+const TAKEOVER_DELAY_MAX_S: u64 = 3600;
+
+/// How often a follower checks for another node's backup, in seconds.
+const POLL_S: u64 = 60;
+
+/// The channel on which the Raft core returns a snapshot.
+pub(crate) type SnapshotRequest = Sender<Result<Pipe, String>>;
+
+/// State shared between the backup thread and the Raft core.
+#[derive(Default)]
+pub(crate) struct BackupScheduler {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    plan: Option<BackupPlan>,
+    is_leader: bool,
+    /// The slots of this node's group.
+    slots: SlotRange,
+    request: Option<SnapshotRequest>,
+    info: BackupInfo,
+    has_ended: bool,
+}
+
+/// What is backed up, and how. A change ends the thread's pause.
+#[derive(PartialEq, Eq)]
+struct Job {
+    plan: BackupPlan,
+    slots: SlotRange,
+    /// A change of this wakes the thread, because a new group elects its leader only after it has its slots.
+    leads_group: bool,
+}
+
+/// The last period whose backup was left to another node, and when this node takes over. Unix seconds.
+#[derive(Default)]
+struct Deferred {
+    period_s: u64,
+    until_s: u64,
+}
+
+impl BackupScheduler {
+    pub fn configure(&self, config: &Config) {
+        let plan = config.backup_plan();
+        let mut state = self.state.lock();
+        if state.plan != plan {
+            state.plan = plan;
+            self.changed.notify_all();
+        }
+    }
+
+    /// Raft core: updates the leadership and the group's slots. Returns the pending snapshot request, if any.
+    pub fn update(&self, is_leader: bool, slots: SlotRange) -> Option<SnapshotRequest> {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.is_leader, is_leader) != is_leader {
+            self.changed.notify_all();
+        }
+        if state.slots != slots {
+            // A waiting request is for the location of the old slots.
+            (state.slots, state.request) = (slots, None);
+            self.changed.notify_all();
+        }
+        state.request.take()
+    }
+
+    /// The status for `INFO`. `None` if backups are off.
+    pub fn info(&self) -> Option<BackupInfo> {
+        let state = self.state.lock();
+        state.plan.as_ref().map(|plan| BackupInfo {
+            interval_s: plan.interval_s,
+            ..state.info.clone()
+        })
+    }
+
+    /// Stops the thread, when the node has stopped.
+    pub fn end(&self) {
+        let mut state = self.state.lock();
+        (state.has_ended, state.request) = (true, None);
+        self.changed.notify_all();
+    }
+
+    /// Starts the thread, if backups are configured.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn spawn(self: &Arc<Self>) -> std::io::Result<()> {
+        if self.state.lock().plan.is_none() {
+            return Ok(());
+        }
+        let backups = self.clone();
+        let thread = std::thread::Builder::new().name("backups".into());
+        thread.spawn(move || backups.run()).map(drop)
+    }
+
+    fn run(&self) {
+        let (mut last_job, mut pause) = (None, Duration::ZERO);
+        let mut deferred = Deferred::default();
+        while let Some(job) = self.await_time(last_job.as_ref(), pause) {
+            let result = self.step(&job, &mut deferred);
+            let mut state = self.state.lock();
+            state.info.is_running = false;
+            pause = match result {
+                // The group was split: start over.
+                Err(_) if state.slots != job.slots => Duration::ZERO,
+                Ok(pause) => pause,
+                // The node is stopping, so this is not a failure.
+                Err(_) if state.has_ended => return,
+                // The cluster is still forming.
+                Err(error) if error.contains(NOTHING_APPLIED) || error == FORMING => {
+                    Duration::from_secs(1)
+                }
+                Err(error) => {
+                    if state.info.error.as_ref() != Some(&error) {
+                        tracing::error!("scheduled backup failed: {error}");
+                    }
+                    state.info.error = Some(error);
+                    RETRY_AFTER
+                }
+            };
+            last_job = Some(job);
+        }
+    }
+
+    /// Waits for `pause`, or until the job changes. `None` if the node is stopping or backups are off.
+    fn await_time(&self, last_job: Option<&Job>, pause: Duration) -> Option<Job> {
+        let started = Instant::now();
+        let mut state = self.state.lock();
+        loop {
+            let remaining = pause.saturating_sub(started.elapsed());
+            let plan = state.plan.clone().filter(|_| !state.has_ended)?;
+            let job = Job {
+                plan,
+                slots: state.slots,
+                leads_group: state.is_leader && state.slots != SlotRange::ALL,
+            };
+            if last_job.is_some_and(|last_job| last_job.slots != job.slots) {
+                (state.info.last_ms, state.info.last_bytes) = (0, 0);
+            }
+            if remaining.is_zero() || last_job.is_some_and(|last_job| *last_job != job) {
+                return Some(job);
+            }
+            state = unpoisoned(self.changed.wait_timeout(state, remaining)).0;
+        }
+    }
+
+    /// Makes a backup if one is due. Returns the time until the next check.
+    fn step(&self, job: &Job, deferred: &mut Deferred) -> Result<Duration, String> {
+        let Job { plan, slots, .. } = job;
+        let root = Location::parse(&plan.destination)?;
+        let location = root.of_group(*slots);
+        let now_s = clock::now_ms() / 1000;
+        let start_s = now_s - now_s % plan.interval_s;
+        let next = Duration::from_secs(start_s + plan.interval_s - now_s);
+        let stored = location.dated()?;
+        let newest = self.observe(&stored, now_s, start_s + plan.interval_s);
+        if newest.is_some_and(|newest| newest.started_s >= start_s) {
+            self.state.lock().info.error = None;
+            return Ok(next);
+        }
+        if deferred.period_s != start_s {
+            let delay_s = (plan.interval_s / 4).min(TAKEOVER_DELAY_MAX_S);
+            // Jitter, so that the followers do not all take over at once.
+            let wait_s = delay_s / 2 + rand::random::<u64>() % (delay_s / 2 + 1);
+            (deferred.period_s, deferred.until_s) = (start_s, now_s + wait_s);
+        }
+        if !self.state.lock().is_leader && now_s < deferred.until_s {
+            return Ok(Duration::from_secs(POLL_S.min(deferred.until_s - now_s)));
+        }
+        let name = backup_store::name(now_s);
+        let copied = self.copy(&location, &name, *slots)?;
+        tracing::info!("backup {}: {copied}", location.path(&name).display());
+        let mut state = self.state.lock();
+        state.info.last_ms = clock::now_ms();
+        (state.info.last_bytes, state.info.error) = (copied.bytes, None);
+        drop(state);
+        if plan.keep > 0 {
+            root.prune(*slots, plan.keep, &name)?;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Records what the location holds, also from before a restart or from other nodes. Returns the newest backup
+    /// that is dated before the end of this period, and not in the future.
+    fn observe<'s>(
+        &self,
+        stored: &'s [StoredBackup],
+        now_s: u64,
+        end_s: u64,
+    ) -> Option<&'s StoredBackup> {
+        let (future, past): (Vec<_>, Vec<_>) = stored.iter().partition(|one| one.is_future(now_s));
+        let info = &mut self.state.lock().info;
+        let reported = std::mem::replace(&mut info.future_files, future.len() as u64);
+        if let Some(latest) = future.last().filter(|_| info.future_files > reported) {
+            tracing::warn!(
+                "backup {} is dated in the future, so the schedule and backup-keep ignore it: check the \
+                 clocks, then rename or delete it",
+                backup_store::name(latest.started_s)
+            );
+        }
+        if info.last_ms / 1000 > now_s {
+            // The clock was set back.
+            (info.last_ms, info.last_bytes) = (0, 0);
+        }
+        let newest = past.into_iter().rfind(|one| one.started_s < end_s)?;
+        if newest.started_s * 1000 > info.last_ms {
+            (info.last_ms, info.last_bytes) = (newest.started_s * 1000, newest.bytes);
+        }
+        Some(newest)
+    }
+
+    fn copy(&self, location: &Location, name: &str, slots: SlotRange) -> Result<Copied, String> {
+        let (request, response) = bounded(1);
+        let mut state = self.state.lock();
+        if state.has_ended || state.slots != slots {
+            return Err("the node has stopped, or its group was split".into());
+        }
+        (state.info.is_running, state.request) = (true, Some(request));
+        drop(state);
+        let response = response.recv().map_err(|_| "the node has stopped")?;
+        location.write(name, PipeReader::from(response?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_future_dated_backup_is_ignored_after_the_clock_is_set_back() {
+        let scheduler = BackupScheduler::default();
+        let stored = [1000, 1100, 9000].map(|start_s| StoredBackup {
+            started_s: start_s,
+            bytes: 1,
+        });
+        for (now_s, end_s, newest_s, future_files) in [
+            (9000, 9060, 9000, 0),
+            // A small skew is not reported, and covers no earlier period either.
+            (1050, 1060, 1000, 1),
+            (1050, 86_400, 1100, 1),
+        ] {
+            let newest = scheduler.observe(&stored, now_s, end_s).unwrap();
+            let info = &scheduler.state.lock().info;
+            assert_eq!(
+                (newest.started_s, info.last_ms),
+                (newest_s, newest_s * 1000)
+            );
+            assert_eq!(info.future_files, future_files);
+        }
+    }
+}

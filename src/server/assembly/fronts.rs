@@ -1,0 +1,187 @@
+//! A core's two front ends ("fronts"), which supply its requests: client connections and in-process calls.
+//!
+//! One bit of a client id says which front owns it, so routing a reply costs one test. Both fronts open and
+//! close together: on shutdown neither accepts new work, and each drains what is in flight.
+
+use std::sync::Arc;
+
+use crate::base::config::{Config, Name};
+use crate::base::metrics::{BackupInfo, Counters};
+use crate::client::{Client, ClientView, Clients, SourceLinkStatus, Wait};
+use crate::data::acl::{User, Users};
+use crate::node::{Engine, Front};
+use crate::rt::{Completion, Ring};
+use crate::server::inprocess::{CALL, CallSlots};
+use crate::server::socket::Connections;
+
+use super::lifecycle::Lifecycle;
+use super::node_state::NodeState;
+
+/// Both fronts of one core.
+pub(crate) struct Fronts {
+    pub connections: Connections,
+    pub calls: CallSlots,
+    /// Only on the Raft core. It is dropped last, after every call has its reply.
+    pub publisher: Option<Publisher>,
+    /// Notified on this core's first tick.
+    pub starting: Option<Arc<Lifecycle>>,
+}
+
+/// Keeps the [`NodeState`] current: on every tick, and at once when the role or the users change.
+pub(crate) struct Publisher {
+    state: Arc<NodeState>,
+    users: Arc<Users>,
+    is_open: bool,
+}
+
+impl Publisher {
+    pub fn new(state: Arc<NodeState>) -> Publisher {
+        Publisher {
+            state,
+            users: Arc::default(),
+            is_open: false,
+        }
+    }
+
+    fn is_stale(&self, engine: &Engine) -> bool {
+        self.state.is_leader() != engine.leads() || !Arc::ptr_eq(&self.users, engine.users())
+    }
+
+    fn publish(&mut self, engine: &Engine) {
+        self.users.clone_from(engine.users());
+        self.state.publish(engine, self.is_open);
+    }
+}
+
+impl Drop for Publisher {
+    fn drop(&mut self) {
+        self.state.end();
+    }
+}
+
+impl Clients for Fronts {
+    #[inline]
+    fn client(&mut self, id: u64) -> Option<&mut Client> {
+        match id & CALL {
+            0 => self.connections.client(id),
+            _ => self.calls.client(id),
+        }
+    }
+
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        self.connections.each(visit);
+        self.calls.each(visit);
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        self.connections.count(counters);
+        self.calls.count(counters);
+    }
+
+    fn kill(&mut self, id: u64) {
+        match id & CALL {
+            0 => self.connections.kill(id),
+            _ => self.calls.kill(id),
+        }
+    }
+
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        let mut waits = self.connections.take_cancelled_waits();
+        waits.append(&mut self.calls.take_cancelled_waits());
+        waits
+    }
+
+    #[inline]
+    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+        match id & CALL {
+            0 => self.connections.push_target(id, bytes),
+            // In-process calls receive no push messages.
+            _ => None,
+        }
+    }
+
+    fn take_closed(&mut self) -> Vec<u64> {
+        self.connections.take_closed()
+    }
+
+    fn set_default_user(&mut self, user: Option<&User>) {
+        self.connections.set_default_user(user);
+    }
+
+    fn background_status(&self) -> (Option<SourceLinkStatus>, Option<BackupInfo>) {
+        let Some(Publisher { state, .. }) = &self.publisher else {
+            return (None, None);
+        };
+        // Only the leader replicates from a source.
+        let report = state.is_leader().then(|| state.replicaof.report());
+        (report, state.backups.info())
+    }
+
+    fn configure(&mut self, config: &Config, names: &[Name]) {
+        self.connections.configure(config, names);
+        if let Some(publisher) = &self.publisher {
+            publisher.state.configure(config);
+        }
+    }
+}
+
+impl Front for Fronts {
+    fn open(&mut self, ring: &Ring) {
+        self.connections.open(ring);
+        self.calls.open(ring);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.is_open = true;
+        }
+    }
+
+    /// Calls have no sockets.
+    #[inline]
+    fn complete(&mut self, ring: &Ring, completion: Completion, engine: &mut Engine) {
+        self.connections.complete(ring, completion, engine);
+    }
+
+    fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+        let resumed = self.connections.resume(ring, engine);
+        if let Some(publisher) = &mut self.publisher
+            && publisher.is_open
+            && publisher.is_stale(engine)
+        {
+            publisher.publish(engine);
+        }
+        resumed | self.calls.resume(ring, engine)
+    }
+
+    fn has_work(&self) -> bool {
+        self.connections.has_work() || self.calls.has_work()
+    }
+
+    fn flush(&mut self, ring: &Ring, now_ms: u64) {
+        self.connections.flush(ring, now_ms);
+        self.calls.flush(ring, now_ms);
+    }
+
+    fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
+        self.connections.tick(ring, engine);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.publish(engine);
+        }
+        self.calls.tick(ring, engine);
+        if let Some(lifecycle) = self.starting.take() {
+            lifecycle.core_started();
+        }
+    }
+
+    fn close(&mut self, ring: &Ring, is_graceful: bool) {
+        self.connections.close(ring, is_graceful);
+        self.calls.close(ring, is_graceful);
+    }
+
+    fn abandon(&mut self) {
+        self.connections.abandon();
+        self.calls.abandon();
+    }
+
+    fn is_closed(&self) -> bool {
+        self.connections.is_closed() && self.calls.is_closed()
+    }
+}

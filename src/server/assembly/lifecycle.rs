@@ -1,0 +1,130 @@
+//! Lets other threads wait until a node has started or stopped.
+
+use std::pin::Pin;
+use std::sync::{Arc, Condvar};
+use std::task::{Context, Poll, Waker};
+
+use crate::base::error::Fatal;
+use crate::base::sync::{Mutex, block_on, unpoisoned};
+use crate::server::inprocess::Error;
+
+/// A node's start and stop state.
+#[derive(Default)]
+pub(crate) struct Lifecycle {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// Cores that have completed their first iteration.
+    cores_started: usize,
+    /// The node's result once it has stopped, with any error as text.
+    ended: Option<Result<(), String>>,
+    /// The wakers of pending [`Ending`] futures, by their numbers.
+    waiting: Vec<(u64, Waker)>,
+    waiting_next: u64,
+}
+
+impl Lifecycle {
+    /// Records that a core has completed its first iteration.
+    pub fn core_started(&self) {
+        self.state.lock().cores_started += 1;
+        self.changed.notify_all();
+    }
+
+    /// Waits until `cores` cores have started.
+    ///
+    /// # Errors
+    /// The node stopped first.
+    pub fn wait_started(&self, cores: usize) -> Result<(), Fatal> {
+        let mut state = self.state.lock();
+        loop {
+            match &state.ended {
+                Some(Err(error)) => return Err(Fatal::Setup(error.clone())),
+                Some(Ok(())) => return Err(Fatal::Setup("the node was stopped".into())),
+                None if state.cores_started == cores => return Ok(()),
+                None => {
+                    state = unpoisoned(self.changed.wait(state));
+                }
+            }
+        }
+    }
+
+    /// Records that the node has stopped, and wakes all waiters.
+    pub fn end(&self, result: Result<(), String>) {
+        let mut state = self.state.lock();
+        state.ended = Some(result);
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        self.changed.notify_all();
+        waiting.into_iter().for_each(|(_, waker)| waker.wake());
+    }
+
+    /// The node's result, if it has stopped.
+    pub fn ended(&self) -> Option<Result<(), Error>> {
+        let ended = self.state.lock().ended.clone();
+        ended.map(|result| result.map_err(Error::Stopped))
+    }
+}
+
+/// A future that resolves once the node has stopped, joined its threads and closed its files. It works with any
+/// executor, or a thread can [block on it](Ending::wait).
+///
+/// # Errors
+/// [`Error::Stopped`] with the reason, if the node failed.
+///
+/// # Cancel safety
+/// Dropping the future does not affect the node.
+pub struct Ending {
+    lifecycle: Arc<Lifecycle>,
+    number: Option<u64>,
+}
+
+impl Ending {
+    pub(crate) fn of(lifecycle: Arc<Lifecycle>) -> Ending {
+        Ending {
+            lifecycle,
+            number: None,
+        }
+    }
+
+    /// Blocks this thread until the node has stopped.
+    ///
+    /// # Errors
+    /// See [`Ending`].
+    pub fn wait(self) -> Result<(), Error> {
+        block_on(self)
+    }
+}
+
+impl Future for Ending {
+    type Output = Result<(), Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let lifecycle = self.lifecycle.clone();
+        let mut state = lifecycle.state.lock();
+        if let Some(result) = state.ended.clone() {
+            return Poll::Ready(result.map_err(Error::Stopped));
+        }
+        let number = *self.number.get_or_insert_with(|| {
+            state.waiting_next += 1;
+            state.waiting_next
+        });
+        let waker = context.waker().clone();
+        match state.waiting.iter_mut().find(|(other, _)| *other == number) {
+            Some((_, known)) => *known = waker,
+            None => state.waiting.push((number, waker)),
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        if let Some(number) = self.number {
+            let mut state = self.lifecycle.state.lock();
+            state.waiting.retain(|(other, _)| *other != number);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Node state that the Raft core publishes for other threads: role, cluster view and users.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+
+use crate::base::config::Config;
+use crate::base::slot::SlotRange;
+use crate::base::sync::Mutex;
+use crate::data::acl::Users;
+use crate::node::{ClusterCounters, ClusterView, DigestView, Engine, Indexes};
+use crate::raft::Role;
+use crate::server::socket::SharedClients;
+
+use super::backup_scheduler::BackupScheduler;
+use super::replicaof_thread::ReplicaofState;
+
+/// The Raft core's latest view of the node and the cluster.
+pub(crate) struct NodeState {
+    is_leader: AtomicBool,
+    is_loading: AtomicBool,
+    /// The group's slots, and whether this node is moving to a new group.
+    slots: Mutex<(SlotRange, bool)>,
+    view: Mutex<ClusterView>,
+    pub replicaof: Arc<ReplicaofState>,
+    pub backups: Arc<BackupScheduler>,
+    /// Connection state shared by all cores.
+    pub connections: SharedClients,
+    users: Mutex<Arc<Users>>,
+    /// Woken when the next view is published.
+    watchers: Mutex<Vec<Waker>>,
+}
+
+impl Default for NodeState {
+    fn default() -> Self {
+        NodeState {
+            is_leader: AtomicBool::new(false),
+            is_loading: AtomicBool::new(true),
+            slots: Mutex::default(),
+            replicaof: Arc::default(),
+            backups: Arc::default(),
+            connections: SharedClients::default(),
+            view: Mutex::new(ClusterView {
+                memory_limit: (0, 0),
+                node_id: 0,
+                cluster_id: 0,
+                replication_id: 0,
+                role: Role::Down,
+                term: 0,
+                version: 0,
+                version_spoken: 0,
+                leader_id: None,
+                last_leader_id: None,
+                has_quorum: false,
+                members: Vec::new(),
+                connections: Vec::new(),
+                indexes: Indexes::default(),
+                counters: ClusterCounters::default(),
+                digest: DigestView::default(),
+                failure: None,
+            }),
+            users: Mutex::default(),
+            watchers: Mutex::default(),
+        }
+    }
+}
+
+impl NodeState {
+    /// Publishes the Raft core's state, and hands the backup scheduler a snapshot if it waits for one
+    /// and the node `serves`.
+    pub fn publish(&self, engine: &Engine, serves: bool) {
+        let is_leader = engine.leads();
+        self.users.lock().clone_from(engine.users());
+        self.is_loading
+            .store(engine.is_loading(), Ordering::Release);
+        if let Some(view) = engine.cluster_view() {
+            *self.view.lock() = view;
+        }
+        *self.slots.lock() = (engine.slots(), engine.is_changing_group());
+        self.is_leader.store(is_leader, Ordering::Release);
+        self.wake();
+        self.replicaof
+            .update(is_leader, engine.source(), engine.cluster_version());
+        let serves = serves && engine.slots().count() > 0;
+        if serves && let Some(request) = self.backups.update(is_leader, engine.slots()) {
+            // The send fails only if the scheduler has ended.
+            engine.back_up(move |pipe| drop(request.send(pipe)));
+        }
+    }
+
+    /// Passes the settings on to the background threads.
+    pub fn configure(&self, config: &Config) {
+        self.replicaof.configure(config);
+        self.backups.configure(config);
+    }
+
+    /// Wakes `waker` when the next view is published, or the node stops.
+    pub fn wake_at_next(&self, waker: &Waker) {
+        let mut watchers = self.watchers.lock();
+        if !watchers.iter().any(|other| other.will_wake(waker)) {
+            watchers.push(waker.clone());
+        }
+    }
+
+    fn wake(&self) {
+        // A waker can run arbitrary code, so call it without the lock.
+        let watchers = std::mem::take(&mut *self.watchers.lock());
+        watchers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Marks the node as down, stops the background threads and wakes all watchers.
+    pub fn end(&self) {
+        let mut view = self.view.lock();
+        (view.role, view.leader_id, view.has_quorum) = (Role::Down, None, false);
+        self.is_leader.store(false, Ordering::Release);
+        self.replicaof.end();
+        self.backups.end();
+        drop(view);
+        self.wake();
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Acquire)
+    }
+
+    /// See [`Engine::is_loading`].
+    pub fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
+    }
+
+    /// The slots of this node's group.
+    pub fn slots(&self) -> SlotRange {
+        self.slots.lock().0
+    }
+
+    /// Whether `group` has split off without this node.
+    pub fn has_split_off(&self, group: u64) -> bool {
+        let (slots, is_changing) = *self.slots.lock();
+        !is_changing && slots != SlotRange::ALL && group >= u64::from(slots.end)
+    }
+
+    pub fn view(&self) -> ClusterView {
+        self.view.lock().clone()
+    }
+
+    pub fn users(&self) -> Arc<Users> {
+        self.users.lock().clone()
+    }
+}

@@ -1,0 +1,170 @@
+//! The thread that replicates from a `REPLICAOF` source while this node leads; see [`crate::features::replicaof`].
+
+use std::path::Path;
+use std::sync::{Arc, Condvar};
+use std::time::{Duration, Instant};
+
+use crate::base::config::{Config, Durability};
+use crate::base::sync::{Mutex, unpoisoned};
+use crate::catalog::{Dropped, Source};
+use crate::client::SourceLinkStatus;
+use crate::command::SOURCE_BATCH;
+use crate::features::replicaof::{Applied, Cluster, run_replication};
+use crate::net::resp_client::Endpoint;
+use crate::net::tls::{self, ClientIdentity};
+use crate::server::inprocess::{Call, CallQueue, Origin, Reply, Request};
+
+/// State shared between the replication thread and the Raft core.
+#[derive(Default)]
+pub(crate) struct ReplicaofState {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    is_leader: bool,
+    source: Option<Arc<Source>>,
+    cluster_version: u16,
+    config: Config,
+    report: SourceLinkStatus,
+    has_ended: bool,
+}
+
+impl ReplicaofState {
+    /// Raft core: updates the leadership, the source and the cluster version.
+    pub fn update(&self, is_leader: bool, source: Option<&Source>, cluster_version: u16) {
+        let mut state = self.state.lock();
+        state.cluster_version = cluster_version;
+        if state.is_leader != is_leader || state.source.as_deref() != source {
+            state.is_leader = is_leader;
+            state.source = source.cloned().map(Arc::new);
+            self.changed.notify_all();
+        }
+    }
+
+    pub fn configure(&self, config: &Config) {
+        self.state.lock().config = config.clone();
+    }
+
+    pub fn report(&self) -> SourceLinkStatus {
+        self.state.lock().report.clone()
+    }
+
+    /// Stops the thread, when the node has stopped.
+    pub fn end(&self) {
+        self.state.lock().has_ended = true;
+        self.changed.notify_all();
+    }
+}
+
+/// The replication thread's handle to the node.
+pub(crate) struct ReplicaofThread {
+    pub replicaof: Arc<ReplicaofState>,
+    /// The queue through which batches are logged.
+    pub queue: Arc<CallQueue>,
+}
+
+impl ReplicaofThread {
+    /// Starts the thread, which idles until there is a source.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn spawn(self) -> std::io::Result<()> {
+        let thread = std::thread::Builder::new().name("follow".into());
+        thread.spawn(move || run_replication(&self)).map(drop)
+    }
+}
+
+impl Cluster for ReplicaofThread {
+    fn await_source(&self, at_least: Duration) -> Option<Arc<Source>> {
+        let started = Instant::now();
+        let mut state = self.replicaof.state.lock();
+        let number = state.source.as_ref().map(|source| source.number);
+        loop {
+            let remaining = at_least.saturating_sub(started.elapsed());
+            let source = state.source.clone();
+            let source = source.filter(|source| state.is_leader && source.is_active());
+            let waited = match source {
+                _ if state.has_ended => return None,
+                // The backoff does not apply to a new source.
+                Some(source) if remaining.is_zero() || Some(source.number) != number => {
+                    return Some(source);
+                }
+                Some(_) => self.replicaof.changed.wait_timeout(state, remaining),
+                None => {
+                    state = unpoisoned(self.replicaof.changed.wait(state));
+                    continue;
+                }
+            };
+            state = unpoisoned(waited).0;
+        }
+    }
+
+    fn should_replicate(&self, source: &Source) -> bool {
+        let state = self.replicaof.state.lock();
+        let is_same = |now: &Arc<Source>| now.number == source.number && now.is_active();
+        state.is_leader && !state.has_ended && state.source.as_ref().is_some_and(is_same)
+    }
+
+    fn version(&self) -> u16 {
+        self.replicaof.state.lock().cluster_version
+    }
+
+    fn endpoint(&self, source: &Source) -> Result<Endpoint, String> {
+        // A connection error would quote the host, including any password in it.
+        if crate::base::config::redact(&source.host) != source.host {
+            return Err("REPLICAOF takes a host, not a URL; set masterauth for a password".into());
+        }
+        let config = self.replicaof.state.lock().config.clone();
+        let (user, password) = config.source_login();
+        let mut endpoint = Endpoint {
+            host: source.host.clone(),
+            port: source.port,
+            user: user.map(Into::into),
+            password: password.map(Into::into),
+            tls: None,
+        };
+        if config.source_encrypts() {
+            let settings = config.client_tls();
+            let non_empty =
+                |text| Some(Path::new(text)).filter(|path: &&Path| !path.as_os_str().is_empty());
+            let identity = non_empty(settings.certificate).zip(non_empty(settings.key));
+            let identity = identity.map(|(certificate, key)| ClientIdentity {
+                certificate,
+                key,
+                password: settings.key_password,
+            });
+            let (file, folder) = (non_empty(settings.ca_file), non_empty(settings.ca_dir));
+            endpoint.tls = Some(tls::client(file, folder, identity)?);
+        }
+        Ok(endpoint)
+    }
+
+    fn log_batch(&self, arguments: &[Vec<u8>], is_durable: bool) -> Result<Applied, String> {
+        let request =
+            Request::internal(SOURCE_BATCH, arguments).map_err(|error| error.to_string())?;
+        let level = match is_durable {
+            true => Durability::High,
+            false => Durability::Low,
+        };
+        let call = Call::new(Origin::Standalone(self.queue.clone()), request).with(level);
+        let reply = call.wait().map_err(|error| error.to_string())?;
+        let [Reply::Int(failed), first, rest @ ..] = reply.items() else {
+            return Err("unexpected reply to a replicated batch".into());
+        };
+        let first = first
+            .as_bytes()
+            .map(|text| String::from_utf8_lossy(text).into_owned());
+        let row = rest.first().and_then(Reply::as_bytes);
+        Ok(Applied {
+            failed: *failed as u64,
+            first_error: first,
+            dropped: row.and_then(Dropped::read),
+        })
+    }
+
+    fn report(&self, change: &mut dyn FnMut(&mut SourceLinkStatus)) {
+        change(&mut self.replicaof.state.lock().report);
+    }
+}

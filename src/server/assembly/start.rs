@@ -1,0 +1,189 @@
+//! Starts the cores with their front ends, and the `REPLICAOF` and backup threads.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use crossbeam::channel::Sender;
+
+use crate::base::config::Config;
+use crate::base::error::Fatal;
+use crate::base::layout::Layout;
+use crate::command;
+use crate::features::changes::FeedWriter;
+use crate::node;
+use crate::rt;
+use crate::server::inprocess::{CallQueue, CallSlots};
+use crate::server::socket::{Connections, HandoffQueue, Limits, Listening, Service};
+
+use super::fronts::{Fronts, Publisher};
+use super::lifecycle::Lifecycle;
+use super::node_state::NodeState;
+use super::replicaof_thread::ReplicaofThread;
+
+/// The inputs for starting a node.
+pub struct Parts {
+    pub config: Config,
+    pub layout: Layout,
+    /// The CPU of each core. Empty disables pinning.
+    pub cpus: Vec<usize>,
+    /// Where clients connect.
+    pub listening: Listening,
+    /// Notified when the node is ready and when it stops. For a process that runs only this node.
+    pub service: Option<Arc<Service>>,
+}
+
+/// A started node, held by the thread that waits for it to stop.
+pub struct Running {
+    running: node::Running,
+    queues: Vec<Arc<CallQueue>>,
+    lifecycle: Arc<Lifecycle>,
+    node_state: Arc<NodeState>,
+}
+
+/// Other threads' handle to a running node. Dropping it requests a stop.
+pub(crate) struct Handle {
+    /// By core.
+    pub queues: Vec<Arc<CallQueue>>,
+    /// Where in-process connections are handed over, by core.
+    pub handoffs: Vec<HandoffQueue>,
+    pub layout: Layout,
+    pub lifecycle: Arc<Lifecycle>,
+    pub node_state: Arc<NodeState>,
+    pub changes: Option<FeedWriter>,
+    /// Round robin for requests that any core can take.
+    pub shard_next: AtomicUsize,
+    events: Sender<node::Event>,
+}
+
+impl Handle {
+    pub fn stop(&self) {
+        // The send fails only if the node has already stopped.
+        let _ = self.events.send(node::Event::StopRequested);
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Starts a node. The handle accepts calls at once; they complete when the node is ready.
+///
+/// # Errors
+/// The directory cannot be used, or the process is out of descriptors or threads. Any later failure stops the node and
+/// is returned by [`Running::wait`].
+pub(crate) fn start(parts: Parts) -> Result<(Handle, Running), Fatal> {
+    let Parts {
+        mut config,
+        layout,
+        cpus,
+        listening,
+        service,
+    } = parts;
+    fit_clients(&mut config, layout)?;
+    command::skip_scripts_of(config.skip_scripts_of_entry());
+    let queues: Vec<Arc<CallQueue>> = (0..layout.cores).map(|_| Arc::default()).collect();
+    let lifecycle = Arc::new(Lifecycle::default());
+    let node_state = Arc::new(NodeState::default());
+    let handoffs: Vec<HandoffQueue> = (0..layout.cores).map(|_| HandoffQueue::default()).collect();
+    let fronts = {
+        let (queues, lifecycle) = (queues.clone(), lifecycle.clone());
+        let handoffs = handoffs.clone();
+        let serving = (0..layout.cores).filter(|core| layout.shard_on(*core).is_some());
+        let serving: Vec<usize> = serving.collect();
+        let node_state = node_state.clone();
+        let (limits, shared) = (Limits::of(&config), node_state.connections.clone());
+        move |core: usize| {
+            // A dedicated Raft core accepts no connections.
+            let listeners = match layout.shard_on(core) {
+                Some(_) => {
+                    let all = serving.iter().map(|core| handoffs[*core].clone());
+                    listening.open(serving[0] == core, &all.collect::<Vec<_>>())?
+                }
+                None => Vec::new(),
+            };
+            let handoff = handoffs[core].clone();
+            let (limits, service) = (limits.clone(), service.clone());
+            let is_raft_core = core == layout.raft_core;
+            Ok(Fronts {
+                connections: Connections::new(listeners, handoff, limits, shared.clone(), service),
+                calls: CallSlots::new(queues[core].clone(), shared.clone()),
+                publisher: is_raft_core.then(|| Publisher::new(node_state.clone())),
+                starting: Some(lifecycle.clone()),
+            })
+        }
+    };
+    node_state.configure(&config);
+    let running = node::start(config, layout, cpus, fronts)?;
+    for (core, doorbell) in running.doorbells().iter().enumerate() {
+        queues[core].connect(doorbell.clone());
+        handoffs[core].connect(doorbell.clone());
+    }
+    let replication = ReplicaofThread {
+        replicaof: node_state.replicaof.clone(),
+        queue: queues[layout.core_of(0)].clone(),
+    };
+    let spawned = replication.spawn();
+    spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the REPLICAOF thread: {error}")))?;
+    let spawned = node_state.backups.spawn();
+    spawned.map_err(|error| Fatal::Setup(format!("cannot spawn the backup thread: {error}")))?;
+    let handle = Handle {
+        queues: queues.clone(),
+        handoffs,
+        layout,
+        lifecycle: lifecycle.clone(),
+        node_state: node_state.clone(),
+        changes: running.changes(),
+        shard_next: AtomicUsize::new(0),
+        events: running.sender(),
+    };
+    let running = Running {
+        running,
+        queues,
+        lifecycle,
+        node_state,
+    };
+    Ok((handle, running))
+}
+
+/// Lowers `maxclients` to what the limit of open files allows.
+fn fit_clients(config: &mut Config, layout: Layout) -> Result<(), Fatal> {
+    let budget = rt::descriptor_budget();
+    let (limit, wanted) = (budget.limit, config.clients_max());
+    match config.clients_fitting(budget, layout.cores) {
+        Some(0) => Err(Fatal::Setup(format!(
+            "the limit of {limit} open files leaves none for clients: raise ulimit -n"
+        ))),
+        Some(fitting) if fitting < wanted => {
+            tracing::warn!(
+                "maxclients is lowered from {wanted} to {fitting} to fit the limit of {limit} open files: raise \
+                 ulimit -n for more"
+            );
+            let lowered = config.set(&[("maxclients", &fitting.to_string())]);
+            lowered
+                .map(drop)
+                .map_err(|error| Fatal::Setup(error.to_string()))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Running {
+    /// Waits until the node has stopped, on request or because a core failed. Then wakes all pending calls and
+    /// [`Node::ended`](crate::Node::ended).
+    ///
+    /// # Errors
+    /// The first error of a core.
+    pub fn wait(self) -> Result<(), Fatal> {
+        let result = self.running.wait();
+        self.queues.iter().for_each(|queue| queue.close());
+        self.node_state.replicaof.end();
+        self.node_state.backups.end();
+        self.lifecycle.end(match &result {
+            Ok(()) => Ok(()),
+            Err(error) => Err(error.to_string()),
+        });
+        result
+    }
+}

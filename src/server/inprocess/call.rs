@@ -1,0 +1,277 @@
+//! One call: a future for the application, and the state that it shares with its core.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use crate::base::config::{Consistency, Durability};
+use crate::base::sync::{Mutex, block_on};
+use crate::command::by_original_name;
+
+use super::call_queue::CallQueue;
+use super::error::Error;
+use super::request::Request;
+use super::{Reply, parse};
+
+/// A pending command, from [`Node::execute`](crate::api::embed::Node::execute) or
+/// [`Session::execute`](crate::api::embed::Session::execute). Await it on any executor, or block with [`wait`](Call::wait).
+///
+/// Nothing is sent until the call is first polled. It then stays queued until its core has capacity.
+///
+/// # Errors
+/// The [`Error`] says whether the command failed, was not executed, or may have been executed. A node without a leader
+/// or quorum returns an error within seconds.
+///
+/// # Cancel safety
+/// A call that is dropped while still queued is not executed. If it is dropped later, it may or may not be executed.
+/// Other calls are unaffected.
+#[must_use = "nothing happens until it is awaited, or waited for"]
+pub struct Call {
+    pub(crate) stage: Stage,
+}
+
+/// The progress of a call.
+pub(crate) enum Stage {
+    New(Origin, Request),
+    Refused(Error),
+    Sent(Origin, Arc<Pending>),
+    Done,
+}
+
+/// The source of a call, which determines its queue.
+pub(crate) enum Origin {
+    /// A call outside any session.
+    Standalone(Arc<CallQueue>),
+    Session(Arc<SessionKey>),
+}
+
+/// Identifies a session, which ends when its handle and all its calls are dropped.
+pub(crate) struct SessionKey {
+    pub queue: Arc<CallQueue>,
+    pub number: u64,
+}
+
+impl Drop for SessionKey {
+    fn drop(&mut self) {
+        self.queue.end_session(self.number);
+    }
+}
+
+impl Origin {
+    pub fn queue(&self) -> &Arc<CallQueue> {
+        match self {
+            Origin::Standalone(queue) => queue,
+            Origin::Session(key) => &key.queue,
+        }
+    }
+
+    pub fn session(&self) -> Option<u64> {
+        match self {
+            Origin::Standalone(_) => None,
+            Origin::Session(key) => Some(key.number),
+        }
+    }
+}
+
+impl Call {
+    pub(crate) fn new(origin: Origin, request: Request) -> Call {
+        Call {
+            stage: Stage::New(origin, request),
+        }
+    }
+
+    pub(crate) fn refused(error: Error) -> Call {
+        Call {
+            stage: Stage::Refused(error),
+        }
+    }
+
+    /// Overrides the session's or node's consistency level for this call.
+    pub fn at(mut self, consistency: Consistency) -> Call {
+        if let Stage::New(_, request) = &mut self.stage {
+            request.consistency = Some(consistency);
+        }
+        self
+    }
+
+    /// Overrides the session's or node's durability level for this call.
+    pub fn with(mut self, durability: Durability) -> Call {
+        if let Stage::New(_, request) = &mut self.stage {
+            request.durability = Some(durability);
+        }
+        self
+    }
+
+    /// Runs the command even if `rename-command` has renamed or disabled it. The arguments are not checked.
+    pub(crate) fn ignoring_renames(mut self) -> Call {
+        if let Stage::New(_, request) = &mut self.stage {
+            request.internal = by_original_name(request.args());
+        }
+        self
+    }
+
+    /// Sends the call and blocks until the reply arrives. Do not call it from async code.
+    ///
+    /// # Errors
+    /// See [`Call`].
+    pub fn wait(self) -> Result<Reply, Error> {
+        block_on(self)
+    }
+
+    fn send(
+        &mut self,
+        origin: Origin,
+        request: Request,
+        waker: &Waker,
+    ) -> Poll<Result<Reply, Error>> {
+        let pending = Arc::new(Pending::new(request, waker.clone()));
+        match origin.queue().push(origin.session(), pending.clone()) {
+            Ok(()) => {
+                self.stage = Stage::Sent(origin, pending);
+                Poll::Pending
+            }
+            Err(error) => Poll::Ready(Err(error)),
+        }
+    }
+}
+
+impl Future for Call {
+    type Output = Result<Reply, Error>;
+
+    /// # Panics
+    /// When it is polled again after it resolved.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match std::mem::replace(&mut self.stage, Stage::Done) {
+            Stage::New(origin, request) => self.send(origin, request, context.waker()),
+            Stage::Refused(error) => Poll::Ready(Err(error)),
+            Stage::Sent(origin, pending) => match pending.poll(context.waker()) {
+                Some(result) => Poll::Ready(result.and_then(parse_reply)),
+                None => {
+                    self.stage = Stage::Sent(origin, pending);
+                    Poll::Pending
+                }
+            },
+            Stage::Done => unreachable!("a call was polled after it resolved"),
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Stage::Sent(origin, pending) = &self.stage
+            && pending.abandon()
+        {
+            origin.queue().record_abandoned(origin.session());
+        }
+    }
+}
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let stage = match &self.stage {
+            Stage::New(..) => "new",
+            Stage::Refused(_) => "refused",
+            Stage::Sent(..) => "sent",
+            Stage::Done => "done",
+        };
+        f.debug_struct("Call").field("stage", &stage).finish()
+    }
+}
+
+/// Parses the core's encoded reply.
+fn parse_reply(bytes: Vec<u8>) -> Result<Reply, Error> {
+    match parse(&bytes) {
+        Some(Reply::Error(text)) => Err(Error::from_reply(text)),
+        Some(reply) => Ok(reply),
+        None => {
+            let preview = bytes[..bytes.len().min(64)].escape_ascii();
+            Err(Error::Uncertain(format!(
+                "UNCERTAIN an unreadable reply: {preview}"
+            )))
+        }
+    }
+}
+
+/// The state that a call's future and its core share.
+pub(crate) struct Pending(Mutex<State>);
+
+enum State {
+    Queued(Request, Waker),
+    /// The core has dequeued the call.
+    Dequeued(Waker),
+    /// Holds the RESP-encoded reply.
+    Completed(Result<Vec<u8>, Error>),
+    /// The future was dropped, or has consumed the reply.
+    Abandoned,
+}
+
+/// A call that its core has dequeued.
+pub(crate) struct DequeuedCall {
+    pub request: Request,
+    pub call: Arc<Pending>,
+}
+
+impl Pending {
+    pub fn new(request: Request, waker: Waker) -> Pending {
+        Pending(Mutex::new(State::Queued(request, waker)))
+    }
+
+    /// Moves the request to the core, unless the future was dropped.
+    pub fn take(call: Arc<Pending>) -> Option<DequeuedCall> {
+        let request = {
+            let mut state = call.0.lock();
+            match std::mem::replace(&mut *state, State::Abandoned) {
+                State::Queued(request, waker) => {
+                    *state = State::Dequeued(waker);
+                    Some(request)
+                }
+                other => {
+                    *state = other;
+                    None
+                }
+            }
+        };
+        request.map(|request| DequeuedCall { request, call })
+    }
+
+    /// Resolves the future. Only the first result counts.
+    pub fn complete(&self, result: Result<Vec<u8>, Error>) {
+        let mut state = self.0.lock();
+        if let State::Queued(_, waker) | State::Dequeued(waker) = &mut *state {
+            let waker = std::mem::replace(waker, Waker::noop().clone());
+            let before = std::mem::replace(&mut *state, State::Completed(result));
+            // A waker can run arbitrary code, so release the lock first.
+            drop(state);
+            drop(before);
+            waker.wake();
+        }
+    }
+
+    /// Returns the result if it is ready; otherwise registers `waker`.
+    fn poll(&self, waker: &Waker) -> Option<Result<Vec<u8>, Error>> {
+        let mut state = self.0.lock();
+        match &mut *state {
+            State::Queued(_, stored) | State::Dequeued(stored) => {
+                stored.clone_from(waker);
+                None
+            }
+            State::Completed(_) | State::Abandoned => {
+                match std::mem::replace(&mut *state, State::Abandoned) {
+                    State::Completed(result) => Some(result),
+                    _ => None,
+                }
+            }
+        }
+    }
+
+    /// Marks the future as dropped. Returns whether the call was still queued.
+    fn abandon(&self) -> bool {
+        let before = std::mem::replace(&mut *self.0.lock(), State::Abandoned);
+        matches!(before, State::Queued(..))
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        matches!(*self.0.lock(), State::Abandoned)
+    }
+}

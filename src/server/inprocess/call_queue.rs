@@ -1,0 +1,230 @@
+//! The queue of calls from application threads to one core: one FIFO for standalone calls, and one for
+//! each session.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::base::sync::Mutex;
+use crate::rt::Doorbell;
+
+use super::call::{DequeuedCall, Pending};
+use super::error::Error;
+
+/// A FIFO is purged only once it holds at least this many abandoned calls.
+const PURGE_ABANDONED_MIN: usize = 64;
+
+/// The call queues of one core.
+#[derive(Default)]
+pub(crate) struct CallQueue {
+    queues: Mutex<Queues>,
+    /// Set when work is enqueued, and cleared when the core polls.
+    has_work: AtomicBool,
+    doorbell: OnceLock<Doorbell>,
+}
+
+#[derive(Default)]
+struct Queues {
+    closed: bool,
+    calls: Fifo,
+    sessions: HashMap<u64, SessionFifo>,
+    /// Sessions with pending work, without duplicates.
+    ready: VecDeque<u64>,
+    session_next: u64,
+}
+
+#[derive(Default)]
+struct Fifo {
+    calls: VecDeque<Arc<Pending>>,
+    /// The number of queued calls whose futures were dropped.
+    abandoned: usize,
+}
+
+#[derive(Default)]
+struct SessionFifo {
+    fifo: Fifo,
+    is_ready: bool,
+    ended: bool,
+}
+
+/// The core's receiver of dequeued calls.
+pub(crate) trait CallSink {
+    /// How many more calls the core accepts from `session`, or standalone calls if that is `None`.
+    fn capacity(&self, session: Option<u64>) -> usize;
+
+    fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall);
+
+    /// Called when a session has been dropped and all its calls are dequeued.
+    fn end_session(&mut self, session: u64);
+}
+
+impl CallQueue {
+    /// Sets the doorbell that wakes the core. Called once, before the first call.
+    pub fn connect(&self, doorbell: Doorbell) {
+        // There is one core, and so one doorbell.
+        let _ = self.doorbell.set(doorbell);
+    }
+
+    fn wake_core(&self) {
+        self.has_work.store(true, Ordering::Release);
+        if let Some(doorbell) = self.doorbell.get() {
+            doorbell.ring();
+        }
+    }
+
+    /// Opens a session and returns its number.
+    pub fn open_session(&self) -> u64 {
+        let mut queues = self.queues.lock();
+        let number = queues.session_next;
+        queues.session_next += 1;
+        queues.sessions.insert(number, SessionFifo::default());
+        number
+    }
+
+    /// Marks a session as dropped.
+    pub fn end_session(&self, number: u64) {
+        let mut queues = self.queues.lock();
+        if let Some(session) = queues.sessions.get_mut(&number) {
+            session.ended = true;
+            queues.make_ready(number);
+        }
+        drop(queues);
+        self.wake_core();
+    }
+
+    /// Enqueues a call.
+    ///
+    /// # Errors
+    /// The core has stopped.
+    pub fn push(&self, session: Option<u64>, call: Arc<Pending>) -> Result<(), Error> {
+        match self.push_all(session, [call]) {
+            None => Ok(()),
+            Some(_) => Err(Error::stopped()),
+        }
+    }
+
+    /// Enqueues calls in order. Returns them if the core has stopped.
+    pub fn push_all<C>(&self, session: Option<u64>, calls: C) -> Option<C>
+    where
+        C: IntoIterator<Item = Arc<Pending>>,
+    {
+        let mut queues = self.queues.lock();
+        if queues.closed {
+            return Some(calls);
+        }
+        match session {
+            None => queues.calls.calls.extend(calls),
+            Some(number) => {
+                let fifo = queues.sessions.entry(number).or_default();
+                fifo.fifo.calls.extend(calls);
+                queues.make_ready(number);
+            }
+        }
+        drop(queues);
+        self.wake_core();
+        None
+    }
+
+    /// Records that the future of a queued call was dropped.
+    pub fn record_abandoned(&self, session: Option<u64>) {
+        let mut queues = self.queues.lock();
+        let fifo = match session {
+            None => Some(&mut queues.calls),
+            Some(number) => queues.sessions.get_mut(&number).map(|one| &mut one.fifo),
+        };
+        if let Some(fifo) = fifo {
+            fifo.record_abandoned();
+        }
+    }
+
+    /// Whether work was enqueued since the last [`CallQueue::drain_into`].
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.has_work.load(Ordering::Acquire)
+    }
+
+    /// Dequeues as many calls as `sink` has capacity for. Returns whether any remain.
+    pub fn drain_into(&self, sink: &mut impl CallSink) -> bool {
+        self.has_work.store(false, Ordering::Release);
+        let mut queues = self.queues.lock();
+        let capacity = sink.capacity(None);
+        queues.calls.drain_into(None, capacity, sink);
+        for _ in 0..queues.ready.len() {
+            let Some(number) = queues.ready.pop_front() else {
+                break;
+            };
+            let Some(session) = queues.sessions.get_mut(&number) else {
+                continue;
+            };
+            session
+                .fifo
+                .drain_into(Some(number), sink.capacity(Some(number)), sink);
+            session.is_ready = false;
+            if !session.fifo.calls.is_empty() {
+                queues.make_ready(number);
+            } else if session.ended {
+                queues.sessions.remove(&number);
+                sink.end_session(number);
+            }
+        }
+        !queues.calls.calls.is_empty() || !queues.ready.is_empty()
+    }
+
+    /// Rejects all queued and future calls.
+    pub fn close(&self) {
+        let mut queues = self.queues.lock();
+        queues.closed = true;
+        let mut refused = std::mem::take(&mut queues.calls.calls);
+        for session in queues.sessions.values_mut() {
+            refused.append(&mut session.fifo.calls);
+        }
+        // A waker can run arbitrary code, so release the lock first.
+        drop(queues);
+        for call in refused {
+            call.complete(Err(Error::stopped()));
+        }
+    }
+
+    #[cfg(test)]
+    pub fn queued(&self) -> usize {
+        let queues = self.queues.lock();
+        let of_sessions = queues.sessions.values().map(|one| one.fifo.calls.len());
+        queues.calls.calls.len() + of_sessions.sum::<usize>()
+    }
+}
+
+impl Queues {
+    fn make_ready(&mut self, number: u64) {
+        if let Some(session) = self.sessions.get_mut(&number)
+            && !std::mem::replace(&mut session.is_ready, true)
+        {
+            self.ready.push_back(number);
+        }
+    }
+}
+
+impl Fifo {
+    fn drain_into(&mut self, session: Option<u64>, capacity: usize, sink: &mut impl CallSink) {
+        let mut dequeued = 0;
+        while dequeued < capacity
+            && let Some(call) = self.calls.pop_front()
+        {
+            match Pending::take(call) {
+                Some(call) => {
+                    dequeued += 1;
+                    sink.accept(session, call);
+                }
+                None => self.abandoned = self.abandoned.saturating_sub(1),
+            }
+        }
+    }
+
+    /// Purges abandoned calls once they make up half of the FIFO, which is amortized O(1) per call.
+    fn record_abandoned(&mut self) {
+        self.abandoned += 1;
+        if self.abandoned >= PURGE_ABANDONED_MIN && self.abandoned * 2 >= self.calls.len() {
+            self.calls.retain(|call| !call.is_abandoned());
+            self.abandoned = 0;
+        }
+    }
+}

@@ -1,0 +1,501 @@
+//! The frontend that dispatches a core's in-process calls. Each session and each standalone call in flight has a slot
+//! with the [`Client`] that a connection would have.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use crate::base::config::{Config, Name};
+use crate::base::limits::{
+    CALLS_IN_FLIGHT_MAX, CALLS_PER_ITERATION_MAX, SESSION_CALLS_DEQUEUED_MAX, SESSIONS_MAX,
+};
+use crate::base::metrics::Counters;
+use crate::client::{Client, ClientView, Clients, Flow, Wait};
+use crate::command::session::{Login, Session};
+use crate::net::resp::{Protocol, reply_bytes};
+use crate::node::{Engine, Front, Resolved};
+use crate::rt::Ring;
+use crate::server::socket::SharedClients;
+
+use super::call::{DequeuedCall, Pending};
+use super::call_queue::{CallQueue, CallSink};
+use super::error::Error;
+
+/// The flag bit in the client ids of calls. Connection ids are below 2^56.
+pub(crate) const CALL: u64 = 1 << 63;
+
+/// The low bits of a client id hold the slot's index. The bits above them hold its generation.
+const INDEX_BITS: u32 = 24;
+
+/// One core's slots.
+pub(crate) struct CallSlots {
+    queue: Arc<CallQueue>,
+    shared: SharedClients,
+    slots: Vec<CallSlot>,
+    free: Vec<u32>,
+    /// Maps session numbers to client ids.
+    sessions: HashMap<u64, u64>,
+    /// Standalone calls that are not dispatched yet.
+    standalone: VecDeque<DequeuedCall>,
+    /// The slot of the first call in `standalone`, while it waits for a response from other cores or nodes.
+    standalone_slot: Option<u64>,
+    /// The number of standalone calls in flight.
+    in_flight: usize,
+    /// Sessions with calls that were not dispatched yet.
+    waiting: Vec<u64>,
+    /// Slots that were written to.
+    dirty: Vec<u64>,
+    /// The waits of abandoned blocking calls, which the engine must cancel.
+    cancelled_waits: Vec<Wait>,
+    /// Calls remain in the queue for lack of capacity.
+    has_backlog: bool,
+    open: bool,
+    closing: bool,
+    /// Shutdown no longer waits for calls in flight.
+    abandoned: bool,
+}
+
+#[derive(Default)]
+struct CallSlot {
+    client: Client,
+    generation: u32,
+    is_used: bool,
+    /// The owning session; `None` for a standalone call.
+    session: Option<u64>,
+    /// Calls that are not dispatched yet, and calls that await their replies.
+    waiting: VecDeque<DequeuedCall>,
+    in_flight: VecDeque<Arc<Pending>>,
+    /// The session has been dropped.
+    ended: bool,
+    /// The session was closed by `CLIENT KILL`.
+    killed: bool,
+    /// The slot's call is blocked on a key, and is being cancelled.
+    is_cancelling: bool,
+    dirty: bool,
+}
+
+impl CallSlot {
+    /// Whether shutdown can proceed without waiting for this slot.
+    fn is_drained(&self) -> bool {
+        self.in_flight.is_empty() || self.client.awaits_replicas
+    }
+}
+
+impl CallSlots {
+    /// Creates one core's slots. `shared` holds the client counters of all cores.
+    pub fn new(queue: Arc<CallQueue>, shared: SharedClients) -> CallSlots {
+        CallSlots {
+            queue,
+            shared,
+            slots: Vec::new(),
+            free: Vec::new(),
+            sessions: HashMap::new(),
+            standalone: VecDeque::new(),
+            standalone_slot: None,
+            in_flight: 0,
+            waiting: Vec::new(),
+            dirty: Vec::new(),
+            cancelled_waits: Vec::new(),
+            has_backlog: false,
+            open: false,
+            closing: false,
+            abandoned: false,
+        }
+    }
+
+    #[inline]
+    fn get(&mut self, id: u64) -> Option<&mut CallSlot> {
+        let slot = self.slots.get_mut(index_of(id))?;
+        (slot.is_used && id == id_of(index_of(id), slot.generation)).then_some(slot)
+    }
+
+    /// Allocates a slot and returns its client id.
+    fn allocate(&mut self, session: Option<u64>, proxied: Option<&str>, now_ms: u64) -> u64 {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(CallSlot::default());
+            self.slots.len() as u32 - 1
+        });
+        let slot = &mut self.slots[index as usize];
+        (slot.is_used, slot.session, slot.client.written) = (true, session, 0);
+        slot.client.forwarding.written.clear();
+        slot.client.session = Session {
+            // A standalone call gets no `CLIENT ID`, because no command can refer to it.
+            id: session.map_or(0, |_| self.shared.next_client_id()),
+            login: match proxied {
+                Some(_) => Login::default(),
+                None => Login::internal(),
+            },
+            protocol: Protocol::Resp3,
+            address: match (session, proxied) {
+                (_, Some(address)) => address.to_string(),
+                (Some(_), None) => "embedded".to_string(),
+                (None, None) => String::new(),
+            },
+            connected_at_ms: now_ms,
+            last_active_ms: now_ms,
+            ..Session::default()
+        };
+        id_of(index as usize, slot.generation)
+    }
+
+    /// Frees a slot. Late replies to it are discarded.
+    fn release(&mut self, id: u64) {
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        let generation = slot.generation.wrapping_add(1);
+        // Reuse the buffers of a completed standalone call. Reset a slot that has session state or pending replies.
+        let is_clean = slot.session.is_none() && slot.client.is_idle() && !slot.dirty;
+        if is_clean {
+            slot.client.out.clear();
+            slot.is_used = false;
+            slot.generation = generation;
+        } else {
+            *slot = CallSlot {
+                generation,
+                ..CallSlot::default()
+            };
+        }
+        self.free.push(index_of(id) as u32);
+    }
+
+    #[inline]
+    fn mark_dirty(&mut self, id: u64) {
+        if let Some(slot) = self.get(id)
+            && !slot.dirty
+        {
+            slot.dirty = true;
+            self.dirty.push(id);
+        }
+    }
+
+    /// Dispatches a call to the engine. Returns the call if it must be retried later.
+    fn dispatch(
+        &mut self,
+        id: u64,
+        dequeued: DequeuedCall,
+        engine: &mut Engine,
+    ) -> Option<DequeuedCall> {
+        let now_ms = engine.now_ms();
+        let slot = self.get(id)?;
+        if slot.killed {
+            let text = "ERR the session was ended by CLIENT KILL";
+            dequeued.call.complete(Err(Error::Command(text.into())));
+            return None;
+        }
+        let request = &dequeued.request;
+        let session = &mut slot.client.session;
+        session.last_active_ms = now_ms;
+        let (consistency, durability) = (session.consistency, session.durability);
+        session.consistency = request.consistency.or(consistency);
+        session.durability = request.durability.or(durability);
+        slot.client.is_postponed = false;
+        let proxied = request
+            .bypasses_acl
+            .then(|| std::mem::replace(&mut slot.client.session.login, Login::internal()));
+        let resolved = match request.internal {
+            Some(spec) => Resolved::internal(spec),
+            None => engine.resolve(&slot.client, request.args()),
+        };
+        let flow = engine.dispatch(&mut slot.client, id, &resolved, request.args());
+        if let Some(proxied) = proxied {
+            slot.client.session.login = proxied;
+        }
+        // Restore only overridden levels: the command itself may have changed the others.
+        if request.consistency.is_some() {
+            slot.client.session.consistency = consistency;
+        }
+        if request.durability.is_some() {
+            slot.client.session.durability = durability;
+        }
+        if flow == Flow::Wait {
+            return Some(dequeued);
+        }
+        slot.in_flight.push_back(dequeued.call);
+        self.mark_dirty(id);
+        None
+    }
+
+    /// Dispatches standalone calls in order. Returns whether any was dispatched.
+    fn run_standalone(&mut self, engine: &mut Engine) -> bool {
+        let mut any = false;
+        while let Some(dequeued) = self.standalone.pop_front() {
+            let reserved = self.standalone_slot.take();
+            let id = reserved.unwrap_or_else(|| self.allocate(None, None, engine.now_ms()));
+            if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
+                match self
+                    .get(id)
+                    .is_some_and(|slot| slot.client.has_subscriber_counts())
+                {
+                    true => self.standalone_slot = Some(id),
+                    false => self.release(id),
+                }
+                self.standalone.push_front(dequeued);
+                break;
+            }
+            self.in_flight += 1;
+            any = true;
+        }
+        any
+    }
+
+    /// Dispatches each session's calls in order. Returns whether any was dispatched.
+    fn run_sessions(&mut self, engine: &mut Engine) -> bool {
+        let mut any = false;
+        for id in std::mem::take(&mut self.waiting) {
+            while let Some(dequeued) = self.get(id).and_then(|slot| slot.waiting.pop_front()) {
+                if let Some(dequeued) = self.dispatch(id, dequeued, engine) {
+                    if let Some(slot) = self.get(id) {
+                        slot.waiting.push_front(dequeued);
+                    }
+                    self.waiting.push(id);
+                    break;
+                }
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Delivers a slot's replies to its calls, and frees the slot if it is no longer needed.
+    fn deliver_replies(&mut self, id: u64) {
+        let is_queued = self.standalone_slot == Some(id);
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        slot.dirty = false;
+        let mut out = std::mem::take(&mut slot.client.out);
+        let mut at = 0;
+        while let Some(length) = reply_bytes(&out[at..])
+            && let Some(call) = slot.in_flight.pop_front()
+        {
+            if length == out.len() {
+                call.complete(Ok(std::mem::take(&mut out)));
+            } else {
+                call.complete(Ok(out[at..at + length].to_vec()));
+                at += length;
+            }
+        }
+        out.drain(..at);
+        slot.client.out = out;
+        if slot.client.is_idle() && (slot.is_cancelling || slot.killed) {
+            for call in slot.in_flight.drain(..) {
+                call.complete(Err(Error::stopped()));
+            }
+        }
+        match slot.session {
+            None if slot.in_flight.is_empty() && !is_queued => {
+                self.in_flight -= 1;
+                self.release(id);
+            }
+            Some(_) if slot.ended && slot.is_drained() && slot.waiting.is_empty() => {
+                self.release(id);
+            }
+            _ => {}
+        }
+    }
+
+    /// Cancels abandoned calls that could block forever (`WAIT`, `BLPOP`).
+    fn cancel_abandoned(&mut self) {
+        for index in 0..self.slots.len() {
+            let slot = &mut self.slots[index];
+            let wait = slot.client.blocking.wait();
+            if !slot.is_used || !(slot.client.awaits_replicas || wait.is_some()) {
+                continue;
+            }
+            let is_abandoned = match slot.session {
+                None => slot.in_flight.iter().all(|call| call.is_abandoned()),
+                Some(_) => {
+                    slot.ended
+                        && slot
+                            .waiting
+                            .iter()
+                            .all(|dequeued| dequeued.call.is_abandoned())
+                }
+            };
+            if wait.is_some() && (is_abandoned || self.closing) {
+                slot.is_cancelling = true;
+                self.cancelled_waits.extend(slot.client.blocking.cancel());
+            } else if is_abandoned {
+                self.in_flight -= usize::from(slot.session.is_none());
+                let id = id_of(index, slot.generation);
+                self.release(id);
+            }
+        }
+    }
+
+    /// Rejects the calls that were dequeued but not dispatched.
+    fn reject_waiting(&mut self) {
+        let mut refused = std::mem::take(&mut self.standalone);
+        if let Some(id) = self.standalone_slot.take() {
+            self.release(id);
+        }
+        for slot in &mut self.slots {
+            refused.append(&mut slot.waiting);
+        }
+        for dequeued in refused {
+            dequeued.call.complete(Err(Error::stopped()));
+        }
+    }
+}
+
+/// A slot's client id. The generation distinguishes it from earlier uses of the slot.
+fn id_of(index: usize, generation: u32) -> u64 {
+    CALL | u64::from(generation) << INDEX_BITS | index as u64
+}
+
+fn index_of(id: u64) -> usize {
+    (id & ((1 << INDEX_BITS) - 1)) as usize
+}
+
+impl CallSink for CallSlots {
+    fn capacity(&self, session: Option<u64>) -> usize {
+        match session {
+            None => CALLS_IN_FLIGHT_MAX
+                .saturating_sub(self.in_flight + self.standalone.len())
+                .min(CALLS_PER_ITERATION_MAX),
+            Some(number) => {
+                let id = self.sessions.get(&number);
+                let waiting = id.map_or(0, |id| self.slots[index_of(*id)].waiting.len());
+                SESSION_CALLS_DEQUEUED_MAX.saturating_sub(waiting)
+            }
+        }
+    }
+
+    fn accept(&mut self, session: Option<u64>, dequeued: DequeuedCall) {
+        let Some(number) = session else {
+            return self.standalone.push_back(dequeued);
+        };
+        let id = match self.sessions.get(&number) {
+            Some(id) => *id,
+            None if self.sessions.len() >= SESSIONS_MAX => {
+                let text = "BUSY too many sessions";
+                return dequeued.call.complete(Err(Error::Unavailable(text.into())));
+            }
+            None => {
+                let proxied = dequeued.request.proxied.as_deref();
+                let id = self.allocate(Some(number), proxied, crate::base::clock::now_ms());
+                self.sessions.insert(number, id);
+                id
+            }
+        };
+        let Some(slot) = self.get(id) else {
+            return;
+        };
+        slot.waiting.push_back(dequeued);
+        if slot.waiting.len() == 1 {
+            self.waiting.push(id);
+        }
+    }
+
+    fn end_session(&mut self, session: u64) {
+        if let Some(id) = self.sessions.remove(&session) {
+            if let Some(slot) = self.get(id) {
+                slot.ended = true;
+            }
+            self.mark_dirty(id);
+        }
+    }
+}
+
+impl Clients for CallSlots {
+    #[inline]
+    fn client(&mut self, id: u64) -> Option<&mut Client> {
+        self.mark_dirty(id);
+        self.get(id).map(|slot| &mut slot.client)
+    }
+
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        for (index, slot) in self.slots.iter().enumerate() {
+            if slot.is_used && slot.session.is_some() {
+                visit(ClientView {
+                    id: id_of(index, slot.generation),
+                    session: &slot.client.session,
+                    descriptor: -1,
+                    input_bytes: 0,
+                    output_bytes: slot.client.out.len(),
+                    is_blocked: slot.client.is_blocked(),
+                });
+            }
+        }
+    }
+
+    /// There are no connections, and no traffic.
+    fn count(&self, _counters: &mut Counters) {}
+
+    fn kill(&mut self, id: u64) {
+        if let Some(slot) = self.get(id) {
+            slot.killed = true;
+        }
+    }
+
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.cancelled_waits)
+    }
+
+    fn configure(&mut self, _config: &Config, _names: &[Name]) {}
+}
+
+impl Front for CallSlots {
+    fn open(&mut self, _ring: &Ring) {
+        self.open = true;
+        self.has_backlog = true;
+    }
+
+    fn resume(&mut self, _ring: &Ring, engine: &mut Engine) -> bool {
+        if !self.open {
+            return false;
+        }
+        if self.has_backlog || self.queue.has_work() {
+            let queue = self.queue.clone();
+            self.has_backlog = queue.drain_into(self);
+        }
+        let any = self.run_standalone(engine);
+        self.run_sessions(engine) | any
+    }
+
+    fn has_work(&self) -> bool {
+        !self.cancelled_waits.is_empty() || (self.open && self.queue.has_work())
+    }
+
+    fn flush(&mut self, _ring: &Ring, _now_ms: u64) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for id in dirty.drain(..) {
+            self.deliver_replies(id);
+        }
+        self.dirty = dirty;
+    }
+
+    fn tick(&mut self, _ring: &Ring, _engine: &mut Engine) {
+        self.cancel_abandoned();
+    }
+
+    fn close(&mut self, _ring: &Ring, _is_graceful: bool) {
+        self.closing = true;
+        self.queue.close();
+        self.reject_waiting();
+        self.cancel_abandoned();
+    }
+
+    fn abandon(&mut self) {
+        self.abandoned = true;
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closing && (self.abandoned || self.slots.iter().all(CallSlot::is_drained))
+    }
+}
+
+impl Drop for CallSlots {
+    /// Resolves all remaining calls, however the core exits.
+    fn drop(&mut self) {
+        self.queue.close();
+        self.reject_waiting();
+        for call in self
+            .slots
+            .iter_mut()
+            .flat_map(|slot| slot.in_flight.drain(..))
+        {
+            call.complete(Err(Error::abandoned()));
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The in-process client: threads of this process send commands to the cores without a socket.
+//!
+//! ```text
+//! application thread                            core
+//! Node, Session -> Call -> CallQueue  --------> CallSlots -> node::Engine
+//!                   ^      (one per core)         |
+//!                   +------ reply, waker <--------+
+//! ```
+//!
+//! Invariants
+//! - A call runs at most once, and its future always resolves: with the reply, or with what is
+//!   known of the outcome when the node stops.
+//! - Dropping a future before its core has dequeued the call cancels it. After that, only the reply
+//!   is lost.
+//! - A future owns its request and reply, so the live futures bound the queue. A core dequeues no
+//!   more than the bounds in `limits`.
+//! - A session's calls run and complete in the order in which they were first polled.
+//! - No core waits for an application thread: shared locks are held only briefly.
+//! - Every pending future is resolved before the node exits.
+//!
+//! Not done here: commands with several replies, which need a connection (`Node::connect`).
+
+mod call;
+mod call_queue;
+mod call_slots;
+mod calls;
+mod error;
+mod request;
+
+pub use call::Call;
+#[cfg(test)]
+pub(crate) use call::Stage;
+pub(crate) use call::{Origin, SessionKey};
+pub(crate) use call_queue::CallQueue;
+pub(crate) use call_slots::{CALL, CallSlots};
+pub use calls::Calls;
+pub use error::Error;
+pub(crate) use request::Request;
+
+pub use crate::net::resp::{owned::Reply, parse};

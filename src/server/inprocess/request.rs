@@ -1,0 +1,187 @@
+//! The owned request of a call, and the commands that calls may not send.
+
+use std::sync::Arc;
+
+use crate::base::config::{Consistency, Durability};
+use crate::base::limits::{BULK_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::command::{Spec, by_id, resolve, split_with};
+use crate::net::resp::{Args, OwnedArgs};
+
+use super::error::Error;
+
+const USE_CONNECTION: &str = "a call has one reply: listen on a connection to one of the nodes";
+
+/// Commands that need a connection, each with an alternative for applications.
+const CONNECTION_COMMANDS: &[(&str, &str)] = &[
+    ("quit", "there is no connection to close: drop the session"),
+    ("shutdown", "the application stops its node: Node::stop"),
+    ("client|reply", "each call is answered by its future"),
+    ("subscribe", USE_CONNECTION),
+    ("psubscribe", USE_CONNECTION),
+    ("ssubscribe", USE_CONNECTION),
+    ("unsubscribe", USE_CONNECTION),
+    ("punsubscribe", USE_CONNECTION),
+    ("sunsubscribe", USE_CONNECTION),
+    ("monitor", USE_CONNECTION),
+    ("client|tracking", USE_CONNECTION),
+];
+
+/// Commands that change session state, and so need a session.
+const SESSION_COMMANDS: &[&str] = &[
+    "multi",
+    "exec",
+    "discard",
+    "watch",
+    "unwatch",
+    "select",
+    "hello",
+    "reset",
+    "readonly",
+    "readwrite",
+    "client|consistency",
+    "client|durability",
+    "client|setname",
+    "client|setinfo",
+];
+
+/// A command with its optional level overrides.
+pub(crate) struct Request {
+    args: OwnedArgs,
+    /// The resolved command, if it is internal or must not be looked up by name.
+    pub internal: Option<&'static Spec>,
+    pub consistency: Option<Consistency>,
+    pub durability: Option<Durability>,
+    /// The address of the remote client that the application acts for, if any.
+    pub proxied: Option<Arc<str>>,
+    /// Skip ACL checks, even for a remote client.
+    pub bypasses_acl: bool,
+}
+
+impl Request {
+    /// Copies the arguments of a command, its name first.
+    ///
+    /// # Errors
+    /// There are no arguments, or they exceed the server's size limits.
+    pub fn new<I>(args: I) -> Result<Request, Error>
+    where
+        I: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        let refused = |reason: &str| Err(Error::Command(format!("ERR {reason}")));
+        let mut owned = OwnedArgs::default();
+        for arg in args {
+            let arg = arg.as_ref();
+            // The log adds a length to each argument.
+            let logged_bytes = owned.args().buffer().len() + arg.len() + 4 * owned.args().len();
+            if arg.len() > BULK_BYTES_MAX || logged_bytes > REQUEST_BYTES_MAX {
+                return refused("an argument, or all of them together, are too large");
+            }
+            owned.push(arg);
+        }
+        if owned.args().is_empty() {
+            return refused("a command has a name at least");
+        }
+        Ok(Request::of(owned, None))
+    }
+
+    /// Builds a request for the internal command `id`.
+    ///
+    /// # Errors
+    /// The arguments' total size is too large.
+    pub fn internal(id: u16, args: &[Vec<u8>]) -> Result<Request, Error> {
+        if args.iter().map(Vec::len).sum::<usize>() > REQUEST_BYTES_MAX {
+            let text = "ERR what is to be written together is too large";
+            return Err(Error::Command(text.into()));
+        }
+        Ok(Request::of(OwnedArgs::unnamed(args), by_id(id)))
+    }
+
+    fn of(args: OwnedArgs, internal: Option<&'static Spec>) -> Request {
+        Request {
+            args,
+            internal,
+            consistency: None,
+            durability: None,
+            proxied: None,
+            bypasses_acl: false,
+        }
+    }
+
+    pub fn args(&self) -> Args<'_> {
+        self.args.args()
+    }
+
+    /// Resolves the command. Returns `None` for an invalid one, which the engine reports.
+    ///
+    /// # Errors
+    /// The command needs a connection, or needs a session and `in_session` is false.
+    pub fn check(&self, in_session: bool) -> Result<Option<&'static Spec>, Error> {
+        let args = self.args();
+        let spec = resolve(args).ok();
+        check(spec, in_session)?;
+        if spec.is_some_and(|spec| spec.name == "with")
+            && let Ok((_, at)) = split_with(args)
+        {
+            check(resolve(args.skip(at)).ok(), in_session)?;
+        }
+        Ok(spec)
+    }
+}
+
+fn check(spec: Option<&Spec>, in_session: bool) -> Result<(), Error> {
+    let Some(name) = spec.map(|spec| spec.name) else {
+        return Ok(());
+    };
+    if let Some((_, reason)) = CONNECTION_COMMANDS.iter().find(|(other, _)| *other == name) {
+        return Err(Error::Command(format!("ERR {name}: {reason}")));
+    }
+    if !in_session && SESSION_COMMANDS.contains(&name) {
+        let text = format!("ERR {name} changes a session: call it on one (Node::session)");
+        return Err(Error::Command(text));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(words: &str, in_session: bool) -> Result<Option<&'static str>, String> {
+        let request = Request::new(words.split(' ')).unwrap();
+        let found = request.check(in_session);
+        let name = found.map(|spec| spec.map(|spec| spec.name));
+        name.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn every_name_in_the_lists_is_a_command() {
+        let names = CONNECTION_COMMANDS
+            .iter()
+            .map(|(name, _)| name)
+            .chain(SESSION_COMMANDS);
+        for name in names {
+            let words = name.replace('|', " ") + " a b c d";
+            // As many arguments as the command takes.
+            let found = (1..7).any(|count| {
+                let request = Request::new(words.split(' ').take(count)).unwrap();
+                resolve(request.args()).is_ok_and(|spec| spec.name == *name)
+            });
+            assert!(found, "{name}");
+        }
+    }
+
+    #[test]
+    fn connection_commands_are_rejected() {
+        assert_eq!(check("get a", false), Ok(Some("get")));
+        assert_eq!(check("nonsense", false), Ok(None));
+        assert_eq!(check("MULTI", true), Ok(Some("multi")));
+        assert!(check("multi", false).unwrap_err().contains("Node::session"));
+        for words in ["QUIT", "client reply off", "with durability low shutdown"] {
+            assert!(
+                check(words, true).unwrap_err().starts_with("ERR "),
+                "{words}"
+            );
+        }
+        assert!(check("with consistency stale SELECT 1", false).is_err());
+        assert!(Request::new(Vec::<Vec<u8>>::new()).is_err());
+    }
+}

@@ -1,0 +1,217 @@
+//! Accepts connections, or rejects them with an error reply.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+
+use crate::base::limits::{ACCEPTS_MAX, DESCRIPTORS_FOR_PROBES, REJECTED_LINGERING_MAX};
+use crate::client::Client;
+use crate::command::session::Session;
+use crate::net::resp::Protocol;
+use crate::node::Engine;
+use crate::rt::socket::Socket;
+use crate::rt::{self, Ring};
+
+use super::connection::Connection;
+use super::connections::{CORE_CONNECTIONS_MAX, Connections};
+use super::events::ConnectionEvent;
+use super::handoff::Handoff;
+use super::listener::ListenerKind;
+use super::transport::Transport;
+
+/// The reply to a remote client in protected mode.
+const DENIED: &[u8] =
+    b"-DENIED quorate is running in protected mode: only local clients are accepted because the default user \
+         has no password. Set one from this machine with 'CONFIG SET requirepass', or with --requirepass. On a \
+         trusted network you can use 'CONFIG SET protected-mode no' instead.\r\n";
+
+/// Replaces `DENIED` while the node cannot know whether there is a password.
+const NO_USERS: &[u8] =
+    b"-LOADING this node has not heard from its cluster yet and does not know the ACL users\r\n";
+
+/// The reply to a client above `maxclients`.
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+impl Connections {
+    /// Starts an accept on a listener, unless the server is closing.
+    pub(super) fn accept(&mut self, ring: &Ring, token: u64) {
+        if let Some(listener) = self.listeners.get(token as usize)
+            && !self.closing
+        {
+            ring.accept(listener.as_raw_fd(), token);
+        }
+    }
+
+    /// Handles an accept completion, and accepts further connections from the backlog.
+    pub(super) fn on_accept(
+        &mut self,
+        ring: &Ring,
+        token: u64,
+        result: io::Result<RawFd>,
+        now_ms: u64,
+    ) {
+        // SAFETY: the kernel just made this descriptor for us.
+        let first = result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
+        let admitted = first.and_then(|first| {
+            self.descriptors = rt::descriptor_budget();
+            self.admit(ring, token, first, now_ms);
+            for _ in 1..ACCEPTS_MAX {
+                let socket = self.listeners[token as usize].accept_queued()?;
+                self.admit(ring, token, socket, now_ms);
+            }
+            Ok(())
+        });
+        match admitted {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                if !self.closing && !std::mem::replace(&mut self.accept_failed, true) {
+                    tracing::warn!("accept: {error}; connections wait until descriptors free up");
+                }
+                // Retry on the next tick: an immediate retry would fail again in every iteration.
+                self.accept_retries.push(token);
+            }
+            _ => {
+                self.accept_failed = false;
+                self.accept(ring, token);
+            }
+        }
+    }
+
+    /// Starts serving an accepted socket, or passes it to the TLS handshake thread or another core.
+    fn admit(&mut self, ring: &Ring, token: u64, socket: OwnedFd, now_ms: u64) {
+        let spare = DESCRIPTORS_FOR_PROBES.min(self.limits.descriptor_shares);
+        if !self.descriptors.leaves_reserve(socket.as_raw_fd(), spare) {
+            self.counters.connections_rejected += 1;
+            if self.listeners[token as usize].kind.handshakes().is_none() {
+                Socket::accepted(socket, 0).send_last(TOO_MANY);
+            }
+            return;
+        }
+        match self
+            .listeners
+            .get_mut(token as usize)
+            .map(|listener| &mut listener.kind)
+        {
+            Some(ListenerKind::Tls(handshakes)) => {
+                let handoffs = self.handoffs.clone();
+                let receiver = move |socket, session| {
+                    handoffs.push(Handoff::Tls(socket, session));
+                };
+                handshakes.submit(socket.into(), Box::new(receiver));
+            }
+            Some(ListenerKind::Unix(local)) => {
+                let (core, path) = local.next();
+                core.push(Handoff::Unix(socket, path));
+            }
+            Some(ListenerKind::Plain) | None => {
+                self.register(ring, Handoff::Plain(socket), now_ms);
+            }
+        }
+    }
+
+    /// Registers the connections that other threads handed off. Returns whether there were any.
+    #[cold]
+    pub(super) fn take_handoffs(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+        let handoffs = self.handoffs.take();
+        let any = !handoffs.is_empty();
+        for handoff in handoffs {
+            // During shutdown, drop the connection.
+            if self.closing {
+                continue;
+            }
+            if let Some(id) = self.register(ring, handoff, engine.now_ms()) {
+                self.process_initial_data(ring, id, engine);
+            }
+        }
+        any
+    }
+
+    /// Processes the requests that arrived together with the end of the TLS handshake.
+    fn process_initial_data(&mut self, ring: &Ring, id: u64, engine: &mut Engine) {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let must_queue = self.must_queue;
+        if let Some(connection) = self.get(id) {
+            let (early, peer_closed) = connection.transport.take_initial_data();
+            if !early.is_empty() {
+                connection.receive(&early, id, engine, &mut scratch, must_queue);
+            }
+            if peer_closed {
+                connection.on_eof();
+            }
+        }
+        self.scratch = scratch;
+        self.after_receive(ring, id, true);
+    }
+
+    /// Registers a new connection and returns its id, or `None` if it was closed at once.
+    fn register(&mut self, ring: &Ring, handoff: Handoff, now_ms: u64) -> Option<u64> {
+        let (socket, session, path) = match handoff {
+            Handoff::Plain(socket) => (socket, None, None),
+            Handoff::Tls(socket, session) => (socket.into(), Some(session), None),
+            Handoff::Unix(socket, path) => (socket, None, Some(path)),
+        };
+        // A rejected client lingers for seconds, but not on the descriptors of HTTP and of TLS handshakes.
+        let shares = self.limits.descriptor_shares;
+        let may_linger = self.descriptors.leaves_reserve(socket.as_raw_fd(), shares);
+        let socket = Socket::accepted(socket, self.limits.keepalive_s);
+        let rejection = if self.limits.protected
+            && self.needs_no_password != Some(false)
+            && socket.peer().is_some_and(|peer| !peer.ip().is_loopback())
+        {
+            Some(self.needs_no_password.map_or(NO_USERS, |_| DENIED))
+        } else if self.count >= CORE_CONNECTIONS_MAX
+            || !self.shared.try_add_client(self.limits.clients_max)
+        {
+            Some(TOO_MANY)
+        } else {
+            None
+        };
+        if let Some(text) = rejection {
+            self.counters.connections_rejected += 1;
+            if self.rejected == REJECTED_LINGERING_MAX || !may_linger {
+                if session.is_none() {
+                    socket.send_last(text);
+                }
+                return None;
+            }
+            self.rejected += 1;
+        } else {
+            self.counters.connections_received += 1;
+        }
+        let format_address = |address: Option<SocketAddr>| match (address, &path) {
+            (Some(address), _) => address.to_string(),
+            // As Redis.
+            (None, Some(path)) => format!("{path}:0"),
+            (None, None) => String::new(),
+        };
+        let mut client = Client::default();
+        client.session = Session {
+            id: self.shared.next_client_id(),
+            protocol: Protocol::Resp2,
+            address: format_address(socket.peer()),
+            local_address: format_address(socket.local()),
+            is_local: path.is_some(),
+            connected_at_ms: now_ms,
+            last_active_ms: now_ms,
+            ..Session::default()
+        };
+        let mut connection = Box::new(Connection::new(Transport::new(socket, session), client));
+        if let Some(text) = rejection {
+            (connection.is_rejected, connection.is_client) = (true, false);
+            connection.client.out.extend_from_slice(text);
+            connection.close_after_replies();
+            // Most clients send a request right away.
+            connection.may_be_sending = true;
+        }
+        if connection.is_client {
+            let session = &connection.client.session;
+            let opened = || ConnectionEvent::Opened(session.id, session.address.clone());
+            self.shared.notify(opened);
+        }
+        let id = self.insert(connection);
+        if let Some(connection) = self.get(id) {
+            connection.transport.receive(ring, id);
+        }
+        self.mark_dirty(id);
+        Some(id)
+    }
+}

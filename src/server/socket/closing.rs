@@ -1,0 +1,140 @@
+//! Closes connections: gracefully once drained, or at once when they exceed a limit.
+
+use crate::base::limits::{LINGER_IDLE_MS, LINGER_MS, REJECTED_LINGERING_MAX};
+
+use super::connection::Phase;
+use super::connections::{Connections, id_of};
+use super::events::ConnectionEvent;
+
+impl Connections {
+    /// Advances closing connections to their next phase, and removes the finished ones.
+    pub(super) fn reap(&mut self, now_ms: u64) {
+        for id in std::mem::take(&mut self.to_reap) {
+            if let Some(connection) = self.get(id)
+                && connection.phase != Phase::Open
+            {
+                let wait = connection.client.blocking.cancel();
+                let needs_cleanup = std::mem::take(&mut connection.client.needs_cleanup);
+                self.abandoned_waits.extend(wait);
+                self.closed.extend(needs_cleanup.then_some(id));
+            }
+            let below_limit = self.rejected < REJECTED_LINGERING_MAX;
+            let Some(connection) = self.get(id) else {
+                continue;
+            };
+            let may_linger = !connection.is_killed && (connection.is_rejected || below_limit);
+            match connection.phase {
+                Phase::Open => continue,
+                // Checked again when its replies arrive or its send completes.
+                Phase::Draining if !connection.is_drained() => continue,
+                Phase::Draining
+                    if connection.may_be_sending && !connection.peer_closed && may_linger =>
+                {
+                    connection.phase = Phase::Lingering {
+                        until_ms: now_ms + LINGER_MS,
+                        idle_until_ms: now_ms + LINGER_IDLE_MS,
+                    };
+                    connection.transport.send_close_notify();
+                    connection.transport.socket.shutdown_write();
+                    // The client sees it as closed, so it no longer counts towards `maxclients`.
+                    let was_client = std::mem::take(&mut connection.is_client);
+                    let client = connection.client.session.id;
+                    let was_counted = std::mem::replace(&mut connection.is_rejected, true);
+                    self.rejected += usize::from(!was_counted);
+                    if was_client {
+                        self.shared.remove_client();
+                        self.shared.notify(|| ConnectionEvent::Closed(client));
+                    }
+                    continue;
+                }
+                Phase::Lingering {
+                    until_ms,
+                    idle_until_ms,
+                } if !connection.peer_closed => {
+                    if now_ms < until_ms.min(idle_until_ms) {
+                        continue;
+                    }
+                    connection.transport.socket.abort();
+                }
+                Phase::Draining => connection.transport.send_close_notify(),
+                Phase::Lingering { .. } | Phase::Broken => {}
+            }
+            connection.phase = Phase::Broken;
+            if !connection.transport.is_idle() {
+                // Ends the operations in flight; their completions bring the connection here again.
+                connection.transport.socket.shutdown();
+                continue;
+            }
+            self.remove(id);
+        }
+    }
+
+    /// Closes a connection at once with a reset, even during a send.
+    pub(super) fn abort(&mut self, id: u64) {
+        if let Some(connection) = self.get(id)
+            && connection.phase != Phase::Broken
+        {
+            connection.abort();
+            connection.transport.socket.abort();
+            self.to_reap.push(id);
+            self.mark_dirty(id);
+        }
+    }
+
+    /// Closes a connection that exceeds `client-output-buffer-limit`.
+    #[cold]
+    pub(super) fn abort_for_output_limit(&mut self, id: u64) {
+        let Some(connection) = self.get(id) else {
+            return;
+        };
+        tracing::warn!(
+            client = connection.client.session.address,
+            bytes = connection.output_bytes(),
+            "client disconnected: client-output-buffer-limit exceeded"
+        );
+        self.counters.output_limit_disconnections += 1;
+        self.abort(id);
+    }
+
+    /// Closes a connection that exceeds `client-query-buffer-limit`.
+    #[cold]
+    pub(super) fn abort_for_query_limit(&mut self, id: u64) {
+        let Some(connection) = self.get(id) else {
+            return;
+        };
+        tracing::warn!(
+            client = connection.client.session.address,
+            bytes = connection.input_bytes(),
+            unread_bytes = connection.output_bytes(),
+            "client disconnected: client-query-buffer-limit exceeded"
+        );
+        self.counters.query_limit_disconnections += 1;
+        self.abort(id);
+    }
+
+    /// Closes the connection with the largest buffers, to enforce `maxmemory-clients`.
+    #[cold]
+    pub(super) fn evict(&mut self) {
+        let connections = self
+            .entries
+            .iter()
+            .enumerate()
+            .filter_map(|(index, entry)| {
+                let connection = entry.connection.as_deref()?;
+                (connection.phase != Phase::Broken)
+                    .then_some((connection.counted_bytes, id_of(index, entry.generation)))
+            });
+        if let Some((bytes, id)) = connections.max()
+            && let Some(connection) = self.get(id)
+        {
+            tracing::warn!(
+                client = connection.client.session.address,
+                bytes,
+                "client evicted: maxmemory-clients exceeded, and it had the largest buffers"
+            );
+            self.counters.connections_evicted += 1;
+            self.abort(id);
+            self.account_memory(id);
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! One client connection: its input, replies and closing states.
+
+use crate::base::clock;
+use crate::base::limits::{INPUT_BYTES_PAUSE, LINGER_IDLE_MS, OUTPUT_BYTES_PAUSE};
+use crate::client::{Client, Flow};
+use crate::command::session::Role;
+use crate::node::Engine;
+use crate::psync::Replica;
+use crate::rt::Ring;
+
+use super::input::Input;
+use super::requests::{DecodeScratch, Requests};
+use super::transport::{BUFFER_BYTES_RETAINED, Transport};
+
+/// The lifecycle state of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// Accepts requests.
+    Open,
+    /// Accepts no more requests, and closes once the pending replies are sent.
+    Draining,
+    /// All replies are sent and the write side is shut down. Input is discarded, so that the client can read the last
+    /// replies, until it closes or one of these deadlines passes.
+    Lingering {
+        /// Hard deadline, Unix ms.
+        until_ms: u64,
+        /// Extended by each receive; Unix ms.
+        idle_until_ms: u64,
+    },
+    /// Nothing more can be sent. The connection is removed once its kernel operations complete.
+    Broken,
+}
+
+/// A client's connection.
+pub struct Connection {
+    pub transport: Transport,
+    pub client: Client,
+    pub phase: Phase,
+    requests: Requests,
+    /// Received bytes that were not dispatched yet.
+    input: Input,
+    /// The client has closed its side: it sends nothing more.
+    pub peer_closed: bool,
+    /// The client may still be sending when this connection ends.
+    pub may_be_sending: bool,
+    /// Closed by another client or the idle timeout. It has no final reply to read, so it does not linger.
+    pub is_killed: bool,
+    /// The next request could not be dispatched yet.
+    pub waiting: bool,
+    /// The next request waits for the reply to a blocking command.
+    pub awaits_unblock: bool,
+    /// Registered as waiting, by `Connections::wait`.
+    pub is_queued: bool,
+    /// On the list of connections to be written to.
+    pub dirty: bool,
+    /// Since when the output is above its soft limit; Unix ms.
+    pub over_soft_since_ms: Option<u64>,
+    /// This connection's share of its core's client memory total.
+    pub counted_bytes: usize,
+    /// Rejected or lingering: open only so that the client can read its final reply.
+    pub is_rejected: bool,
+    /// Counts towards `maxclients`.
+    pub is_client: bool,
+}
+
+impl Connection {
+    pub fn new(transport: Transport, mut client: Client) -> Self {
+        // Encryption copies anyway.
+        client.takes_splices = transport.session.is_none();
+        Connection {
+            transport,
+            client,
+            phase: Phase::Open,
+            requests: Requests::default(),
+            input: Input::default(),
+            peer_closed: false,
+            may_be_sending: false,
+            is_killed: false,
+            waiting: false,
+            awaits_unblock: false,
+            is_queued: false,
+            dirty: false,
+            over_soft_since_ms: None,
+            counted_bytes: 0,
+            is_rejected: false,
+            is_client: true,
+        }
+    }
+
+    /// Processes received bytes. With `must_queue`, other connections are waiting for the next iteration, and this one
+    /// queues after them.
+    #[inline]
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        id: u64,
+        engine: &mut Engine,
+        scratch: &mut DecodeScratch,
+        must_queue: bool,
+    ) {
+        if self.phase != Phase::Open {
+            self.may_be_sending = true;
+            if let Phase::Lingering { idle_until_ms, .. } = &mut self.phase {
+                *idle_until_ms = engine.now_ms() + LINGER_IDLE_MS;
+            }
+            return;
+        }
+        self.client.session.last_active_ms = engine.now_ms();
+        self.waiting |= must_queue;
+        if self.input.is_empty() && !self.waiting {
+            let used = self.dispatch_requests(bytes, id, engine, scratch);
+            if used < bytes.len() {
+                self.input.push(&bytes[used..], self.waiting);
+            }
+        } else {
+            self.input.push(bytes, self.waiting);
+            if !self.waiting {
+                self.resume(id, engine, scratch);
+            }
+        }
+        if let Some(decoder) = self.requests.incomplete() {
+            self.input.reserve_for(decoder);
+        }
+    }
+
+    /// Resumes dispatching the buffered input.
+    pub fn resume(&mut self, id: u64, engine: &mut Engine, scratch: &mut DecodeScratch) {
+        let mut input = std::mem::take(&mut self.input);
+        input.take(|bytes| {
+            self.waiting = false;
+            let used = self.dispatch_requests(bytes, id, engine, scratch);
+            (used, !self.waiting && self.phase == Phase::Open)
+        });
+        input.shrink_to(BUFFER_BYTES_RETAINED);
+        self.input = input;
+        if self.phase != Phase::Open {
+            self.drop_input();
+        } else {
+            self.close_if_eof();
+        }
+    }
+
+    /// Dispatches the requests in `bytes`. Returns the number of bytes consumed.
+    #[inline]
+    fn dispatch_requests(
+        &mut self,
+        bytes: &[u8],
+        id: u64,
+        engine: &mut Engine,
+        scratch: &mut DecodeScratch,
+    ) -> usize {
+        if self.client.is_demoted {
+            (self.phase, self.may_be_sending) = (Phase::Draining, true);
+            return bytes.len();
+        }
+        let output_max = OUTPUT_BYTES_PAUSE.saturating_sub(self.transport.unsent_bytes());
+        let client = &mut self.client;
+        let (used, flow) = self
+            .requests
+            .dispatch(bytes, client, id, engine, scratch, output_max);
+        match flow {
+            Flow::Continue => {}
+            Flow::Wait => self.waiting = true,
+            // The client may have pipelined more requests.
+            Flow::Close => (self.phase, self.may_be_sending) = (Phase::Draining, true),
+        }
+        used
+    }
+
+    /// Moves the next part of a snapshot or replication stream to the output, once the socket is idle. After a snapshot
+    /// the connection closes, unless replication continues.
+    #[cold]
+    pub fn pull_stream(&mut self) {
+        if self.transport.is_sending() || !self.client.out.is_empty() {
+            return;
+        }
+        let client = &mut self.client;
+        match (&client.snapshot, &client.replica) {
+            (Some(feed), replica) => {
+                let has_ended = feed.take(&mut client.out);
+                if let Some(replica) = replica
+                    && !client.out.is_empty()
+                {
+                    replica.mark_active(clock::now_ms());
+                }
+                if has_ended {
+                    let stays_open = replica.as_ref().is_some_and(Replica::has_checkpoint);
+                    client.snapshot = None;
+                    if !stays_open {
+                        self.close_after_replies();
+                    }
+                }
+            }
+            (None, Some(replica)) if self.phase == Phase::Open => replica.take(&mut client.out),
+            (None, _) => {}
+        }
+    }
+
+    /// Whether the client receives a snapshot or replication stream.
+    #[inline]
+    pub fn is_streaming(&self) -> bool {
+        self.client.snapshot.is_some() || self.client.replica.is_some()
+    }
+
+    /// Whether this is a replica that was dropped for being too slow.
+    pub fn is_dropped_replica(&self) -> bool {
+        self.client
+            .replica
+            .as_ref()
+            .is_some_and(Replica::is_disconnected)
+    }
+
+    /// Stops accepting requests. The connection closes after the pending replies.
+    pub fn close_after_replies(&mut self) {
+        if self.phase == Phase::Open {
+            self.phase = Phase::Draining;
+            self.waiting = false;
+            self.drop_input();
+        }
+    }
+
+    /// Whether all received requests have their replies sent, or the client is blocked, possibly for ever.
+    pub fn is_done(&self) -> bool {
+        let has_input =
+            self.waiting || !self.input.is_empty() || self.requests.incomplete().is_some();
+        self.client.is_blocked() || (!has_input && self.is_drained())
+    }
+
+    /// Discards the undispatched input. If there was any, the client may be sending more.
+    fn drop_input(&mut self) {
+        self.may_be_sending |= !self.input.is_empty();
+        self.input.clear();
+        self.requests.clear();
+    }
+
+    /// Marks the connection as broken and frees its buffers, except those that the kernel still uses.
+    pub fn abort(&mut self) {
+        self.phase = Phase::Broken;
+        self.waiting = false;
+        self.drop_input();
+        self.client.out = Vec::new();
+        self.client.splices.clear();
+        (self.client.snapshot, self.client.replica) = (None, None);
+    }
+
+    /// Handles EOF from the client. Requests received earlier still get replies.
+    pub fn on_eof(&mut self) {
+        self.peer_closed = true;
+        self.close_if_eof();
+    }
+
+    /// After EOF, starts closing once all input is dispatched. As in Redis, requests queued after a pause or a WAIT are
+    /// dropped: the wait may never end, and the client may have disconnected.
+    fn close_if_eof(&mut self) {
+        if self.peer_closed && (!self.waiting || self.client.is_blocked()) {
+            self.close_after_replies();
+        }
+    }
+
+    /// Sends the buffered replies. Returns whether a send was started: see [`Transport::send`].
+    #[inline]
+    pub fn send(&mut self, ring: &Ring, id: u64) -> bool {
+        self.phase != Phase::Broken
+            && self
+                .transport
+                .send(ring, id, &mut self.client.out, &mut self.client.splices)
+    }
+
+    /// Time since the client's last request; 0 for blocked, streaming, subscribed and monitoring clients.
+    pub fn idle_ms(&self, now_ms: u64) -> u64 {
+        let is_waiting = self.client.is_blocked() || self.client.snapshot.is_some();
+        match is_waiting || self.client.session.role != Role::Normal {
+            true => 0,
+            false => now_ms.saturating_sub(self.client.session.last_active_ms),
+        }
+    }
+
+    /// Whether to stop receiving because too many requests wait for the node. False if they wait for the client to read
+    /// its replies: it may not read before it has sent everything.
+    pub fn should_pause_input(&self) -> bool {
+        self.waiting && self.input.len() > INPUT_BYTES_PAUSE && !self.is_output_full()
+    }
+
+    /// Whether requests wait because the client does not read its replies.
+    fn is_output_full(&self) -> bool {
+        self.output_bytes() > OUTPUT_BYTES_PAUSE
+    }
+
+    /// Bytes of buffered requests.
+    pub fn input_bytes(&self) -> usize {
+        self.input.len()
+    }
+
+    /// Bytes of unsent replies.
+    pub fn output_bytes(&self) -> usize {
+        self.client.unsent_bytes() + self.transport.unsent_bytes()
+    }
+
+    /// Memory beyond the connection's fixed size, as counted for `maxmemory-clients`.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.input.capacity() + self.transport.capacity() + self.client.bytes()
+    }
+
+    /// Frees the buffers of an idle connection.
+    pub fn release_buffers(&mut self) {
+        if self.client.out.is_empty() {
+            self.client.out.shrink_to(0);
+        }
+        self.transport.release_buffers();
+        self.input.shrink_to(0);
+    }
+
+    /// Whether all replies that the client will get were sent.
+    pub fn is_drained(&self) -> bool {
+        (self.client.is_idle() || self.client.awaits_replicas)
+            && self.client.snapshot.is_none()
+            && self.client.out.is_empty()
+            && !self.transport.is_sending()
+    }
+}

@@ -1,0 +1,310 @@
+//! Implements the traits through which the event loop and the engine access connections.
+
+use std::os::fd::AsRawFd;
+
+use crate::base::config::{Config, Name};
+use crate::base::limits::BUFFER_IDLE_MS;
+use crate::base::metrics::Counters;
+use crate::client::{Client, ClientView, Clients, Wait};
+use crate::command::session::Role;
+use crate::data::acl::User;
+use crate::net::tls::Settings;
+use crate::node::{Engine, Front};
+use crate::rt::{Completion, Ring};
+
+use super::connection::{Connection, Phase};
+use super::connections::{Connections, id_of, index_of};
+use super::limits::Limits;
+use super::listener::ListenerKind;
+
+/// Ticks in which every connection is checked once: one second.
+const TICKS_PER_SWEEP: usize = 10;
+
+impl Clients for Connections {
+    #[inline]
+    fn client(&mut self, id: u64) -> Option<&mut Client> {
+        let entry = self.entries.get_mut(index_of(id))?;
+        if u64::from(entry.generation) != id >> 24 {
+            return None;
+        }
+        let connection = entry.connection.as_deref_mut()?;
+        if connection.phase == Phase::Broken {
+            return None;
+        }
+        if !connection.dirty {
+            connection.dirty = true;
+            self.dirty.push(id);
+        }
+        Some(&mut connection.client)
+    }
+
+    fn each(&mut self, visit: &mut dyn FnMut(ClientView<'_>)) {
+        for id in self.ids() {
+            // Skip connections that their clients already see as closed.
+            if let Some(connection) = self.get(id)
+                && matches!(connection.phase, Phase::Open | Phase::Draining)
+                && !connection.is_rejected
+            {
+                visit(ClientView {
+                    id,
+                    session: &connection.client.session,
+                    descriptor: connection.transport.descriptor(),
+                    input_bytes: connection.input_bytes(),
+                    output_bytes: connection.output_bytes(),
+                    is_blocked: connection.client.is_blocked(),
+                });
+            }
+        }
+    }
+
+    fn count(&self, counters: &mut Counters) {
+        counters.merge(&self.counters);
+    }
+
+    fn kill(&mut self, id: u64) {
+        if let Some(connection) = self.get(id) {
+            connection.close_after_replies();
+            connection.is_killed = true;
+            // Stop streaming data at once: the client may have lost its access.
+            (connection.client.snapshot, connection.client.replica) = (None, None);
+            self.to_reap.push(id);
+            self.mark_dirty(id);
+        }
+    }
+
+    fn take_cancelled_waits(&mut self) -> Vec<Wait> {
+        std::mem::take(&mut self.abandoned_waits)
+    }
+
+    fn push_target(&mut self, id: u64, bytes: usize) -> Option<&mut Client> {
+        let output_limits = self.limits.output;
+        let connection = self.get(id)?;
+        if connection.phase != Phase::Open {
+            return None;
+        }
+        let limit = output_limits.of(&connection.client.session);
+        if limit.is_exceeded(connection.output_bytes() + bytes) {
+            self.abort_for_output_limit(id);
+            return None;
+        }
+        self.client(id)
+    }
+
+    fn take_closed(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.closed)
+    }
+
+    fn set_default_user(&mut self, user: Option<&User>) {
+        self.needs_no_password = user.map(User::takes_any);
+    }
+
+    fn configure(&mut self, config: &Config, names: &[Name]) {
+        self.limits = Limits::of(config);
+        if names.iter().any(|name| name.is_client_tls()) {
+            let kinds = self.listeners.iter().map(|listener| &listener.kind);
+            let handshakes = kinds.filter_map(ListenerKind::handshakes).next();
+            if let Some(handshakes) = handshakes {
+                handshakes.reconfigure(Settings::of(config));
+            }
+        }
+    }
+}
+
+impl Connections {
+    /// Enforces the idle timeout and the output limits, and frees idle buffers.
+    fn check_connection(&mut self, id: u64, now_ms: u64) {
+        let (output_limits, timeout_ms) = (self.limits.output, self.limits.timeout_s * 1000);
+        let Some(connection) = self.get(id) else {
+            return;
+        };
+        if connection.phase != Phase::Open {
+            return self.to_reap.push(id);
+        }
+        let idle_ms = connection.idle_ms(now_ms);
+        let unread_bytes = connection.output_bytes();
+        let limit = output_limits.of(&connection.client.session);
+        if limit.is_exceeded(unread_bytes) {
+            return self.abort_for_output_limit(id);
+        }
+        if limit.soft_bytes == 0 || unread_bytes as u64 <= limit.soft_bytes {
+            connection.over_soft_since_ms = None;
+        } else {
+            let since_ms = *connection.over_soft_since_ms.get_or_insert(now_ms);
+            if now_ms.saturating_sub(since_ms) > limit.soft_seconds * 1000 {
+                return self.abort_for_output_limit(id);
+            }
+        }
+        if timeout_ms > 0 && idle_ms > timeout_ms {
+            connection.close_after_replies();
+            connection.is_killed = true;
+            self.to_reap.push(id);
+        } else if idle_ms > BUFFER_IDLE_MS || connection.client.session.role != Role::Normal {
+            // Subscribers have no idle time to go by: their next message may come at once or in hours.
+            connection.release_buffers();
+            self.mark_dirty(id);
+        }
+    }
+
+    /// Updates the memory accounting of a connection.
+    #[inline]
+    pub(super) fn account_memory(&mut self, id: u64) {
+        if let Some(connection) = self.get(id) {
+            let bytes = connection.bytes();
+            let before = std::mem::replace(&mut connection.counted_bytes, bytes);
+            if bytes != before {
+                self.memory.update(before, bytes);
+            }
+        }
+    }
+}
+
+impl Front for Connections {
+    fn open(&mut self, ring: &Ring) {
+        if !self.open && !self.closing {
+            self.open = true;
+            for number in 0..self.listeners.len() {
+                self.accept(ring, number as u64);
+            }
+            if let Some(service) = &self.service {
+                service.step();
+            }
+        }
+    }
+
+    #[inline]
+    fn complete(&mut self, ring: &Ring, completion: Completion, engine: &mut Engine) {
+        self.on_completion(ring, completion, engine);
+    }
+
+    fn resume(&mut self, ring: &Ring, engine: &mut Engine) -> bool {
+        let mut any = self.rearm_receives(ring);
+        if self.handoffs.has_any() {
+            any |= self.take_handoffs(ring, engine);
+        }
+        any | self.resume_waiting(engine) | self.rearm_receives(ring)
+    }
+
+    fn has_work(&self) -> bool {
+        !self.to_reap.is_empty()
+            || !self.to_rearm.is_empty()
+            || !self.abandoned_waits.is_empty()
+            || !self.closed.is_empty()
+            || self.has_unblocked
+            || self.needs_poll
+            || self.handoffs.has_any()
+    }
+
+    fn flush(&mut self, ring: &Ring, now_ms: u64) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        let output_limits = self.limits.output;
+        for &id in &dirty {
+            let Some(mut connection) = self.get(id) else {
+                continue;
+            };
+            connection.dirty = false;
+            if connection.client.is_demoted {
+                connection.close_after_replies();
+            }
+            let is_unblocked =
+                connection.awaits_unblock && !connection.client.blocking.is_in_flight();
+            connection.awaits_unblock &= !is_unblocked;
+            if connection.is_streaming() {
+                connection.pull_stream();
+                if !self.streaming.contains(&id) {
+                    self.streaming.push(id);
+                }
+                let Some(same) = self.get(id) else {
+                    continue;
+                };
+                connection = same;
+            }
+            if !connection.send(ring, id) {
+                let limit = output_limits.of(&connection.client.session);
+                if limit.is_exceeded(connection.output_bytes()) {
+                    // Close now: far more output could pile up before the next tick.
+                    self.abort_for_output_limit(id);
+                } else if connection.phase != Phase::Open {
+                    self.to_reap.push(id);
+                }
+            }
+            if is_unblocked {
+                self.requeue_unblocked(id);
+            }
+            self.account_memory(id);
+        }
+        dirty.clear();
+        // Connections that were just closed stay dirty for the next flush.
+        dirty.append(&mut self.dirty);
+        self.dirty = dirty;
+        let bytes_max = self.limits.memory_bytes_max;
+        if let Some(bytes) = self.memory.publish(&self.shared)
+            && bytes_max > 0
+            && bytes > bytes_max
+        {
+            self.evict();
+        }
+        if !self.to_reap.is_empty() {
+            self.reap(now_ms);
+        }
+    }
+
+    fn tick(&mut self, ring: &Ring, engine: &mut Engine) {
+        for token in std::mem::take(&mut self.accept_retries) {
+            self.accept(ring, token);
+        }
+        for id in std::mem::take(&mut self.streaming) {
+            if self
+                .get(id)
+                .is_some_and(|connection| connection.is_dropped_replica())
+            {
+                self.abort(id);
+            }
+            self.mark_dirty(id);
+        }
+        let now_ms = engine.now_ms();
+        let (start, len) = (self.check_cursor, self.entries.len());
+        let end = (start + len / TICKS_PER_SWEEP + 1).min(len);
+        for index in start..end {
+            let entry = &self.entries[index];
+            if entry.connection.is_some() {
+                self.check_connection(id_of(index, entry.generation), now_ms);
+            }
+        }
+        self.check_cursor = if end == len { 0 } else { end };
+    }
+
+    fn close(&mut self, ring: &Ring, is_graceful: bool) {
+        // One more iteration picks up the requests that the kernel has already received.
+        self.needs_poll = !self.closing;
+        if !self.closing {
+            self.closing = true;
+            if let Some(service) = &self.service {
+                service.stopping();
+            }
+            for (number, listener) in self.listeners.iter().enumerate() {
+                ring.cancel_accept(listener.as_raw_fd(), number as u64);
+            }
+        }
+        if self.needs_poll && is_graceful {
+            return;
+        }
+        for id in self.ids() {
+            let should_close = |connection: &mut Connection| {
+                connection.phase == Phase::Open && (!is_graceful || connection.is_done())
+            };
+            if self.get(id).is_some_and(should_close) {
+                self.kill(id);
+            }
+        }
+    }
+
+    fn abandon(&mut self) {
+        for id in self.ids() {
+            self.abort(id);
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.count == 0
+    }
+}

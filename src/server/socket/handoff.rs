@@ -1,0 +1,65 @@
+//! Hands connections to the core that serves them: TLS connections after their handshake, and Unix socket
+//! connections, which one core accepts for all.
+
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::base::sync::Mutex;
+use crate::net::tls::Session;
+use crate::rt::Doorbell;
+
+/// A connection that no core serves yet.
+pub enum Handoff {
+    /// From a port without TLS.
+    Plain(OwnedFd),
+    Tls(TcpStream, Box<Session>),
+    /// From the Unix socket with this path.
+    Unix(OwnedFd, Arc<str>),
+}
+
+/// Connections waiting for their core. Clones share it.
+#[derive(Clone, Default)]
+pub struct HandoffQueue(Arc<QueueInner>);
+
+#[derive(Default)]
+struct QueueInner {
+    queue: Mutex<Vec<Handoff>>,
+    has_any: AtomicBool,
+    doorbell: OnceLock<Doorbell>,
+}
+
+impl HandoffQueue {
+    /// Sets the core's doorbell. Call once; earlier handoffs are seen when the core next wakes.
+    pub fn connect(&self, doorbell: Doorbell) {
+        // There is one core, and so one doorbell.
+        let _ = self.0.doorbell.set(doorbell);
+    }
+
+    /// Makes the core serve one end of an in-process socket pair. Callable from any thread. `name` is shown as the
+    /// client's address.
+    pub fn push_unix(&self, socket: OwnedFd, name: &str) {
+        self.push(Handoff::Unix(socket, name.into()));
+    }
+
+    /// Hands a connection over, from any thread.
+    pub(super) fn push(&self, handoff: Handoff) {
+        self.0.queue.lock().push(handoff);
+        self.0.has_any.store(true, Ordering::Release);
+        if let Some(doorbell) = self.0.doorbell.get() {
+            doorbell.ring();
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_any(&self) -> bool {
+        self.0.has_any.load(Ordering::Acquire)
+    }
+
+    /// Drains the queue.
+    pub(super) fn take(&self) -> Vec<Handoff> {
+        self.0.has_any.store(false, Ordering::Release);
+        std::mem::take(&mut *self.0.queue.lock())
+    }
+}

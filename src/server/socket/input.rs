@@ -1,0 +1,156 @@
+//! A connection's query buffer: bytes received but not yet dispatched.
+
+use std::collections::VecDeque;
+
+use crate::net::resp::Decoder;
+
+/// Size of an overflow block: small enough to copy quickly, large enough that a gigabyte makes a short list.
+const BLOCK_BYTES: usize = 1024 * 1024;
+
+/// Request bytes, in order. The first request is contiguous. Bytes that pile up after it while the connection waits are
+/// stored in blocks, so that a large backlog is never moved all at once.
+#[derive(Default)]
+pub struct Input {
+    front: Vec<u8>,
+    /// Bytes of `front` already consumed.
+    used: usize,
+    overflow: VecDeque<Vec<u8>>,
+    overflow_bytes: usize,
+}
+
+impl Input {
+    /// Bytes not yet consumed.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.front.len() - self.used + self.overflow_bytes
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Bytes of memory.
+    #[inline]
+    pub fn capacity(&self) -> usize {
+        self.front.capacity() + self.overflow.len() * BLOCK_BYTES
+    }
+
+    /// Appends received bytes. If the connection `waits`, they may go to an overflow block; otherwise they continue the
+    /// first request. O(bytes).
+    pub fn push(&mut self, bytes: &[u8], waits: bool) {
+        if self.overflow.is_empty() && (!waits || self.front.len() + bytes.len() <= BLOCK_BYTES) {
+            return self.front.extend_from_slice(bytes);
+        }
+        self.overflow_bytes += bytes.len();
+        match self.overflow.back_mut() {
+            Some(block) if block.len() + bytes.len() <= BLOCK_BYTES => {
+                block.extend_from_slice(bytes);
+            }
+            _ => {
+                let mut block = Vec::with_capacity(BLOCK_BYTES.max(bytes.len()));
+                block.extend_from_slice(bytes);
+                self.overflow.push_back(block);
+            }
+        }
+    }
+
+    /// Reserves capacity for the rest of the argument that `decoder` is reading, so that a large one is not copied
+    /// repeatedly as it grows.
+    pub fn reserve_for(&mut self, decoder: &Decoder) {
+        let wanted = decoder.missing_bytes(self.front.len() - self.used);
+        if wanted > self.front.capacity() - self.front.len() {
+            self.front.reserve_exact(wanted);
+        }
+    }
+
+    /// Passes contiguous input to `process`, from the first request on, until it stops or the input runs out. `process`
+    /// returns the bytes consumed and whether it wants more.
+    pub fn take(&mut self, mut process: impl FnMut(&[u8]) -> (usize, bool)) {
+        loop {
+            let (used, wants_more) = process(&self.front[self.used..]);
+            self.used += used;
+            if self.used == self.front.len() {
+                self.front.clear();
+                self.used = 0;
+            }
+            if !wants_more || !self.pull() {
+                break;
+            }
+        }
+        // Compact once more than half of the buffer is consumed.
+        if self.used > self.front.len() / 2 {
+            self.front.drain(..self.used);
+            self.used = 0;
+        }
+    }
+
+    /// Moves the next overflow block to the front. Returns false if there is none.
+    fn pull(&mut self) -> bool {
+        let Some(block) = self.overflow.pop_front() else {
+            return false;
+        };
+        self.overflow_bytes -= block.len();
+        if self.front.is_empty() {
+            self.front = block;
+        } else {
+            self.front.drain(..self.used);
+            self.used = 0;
+            self.front.extend_from_slice(&block);
+        }
+        true
+    }
+
+    /// Shrinks an empty buffer to a capacity of `bytes`.
+    #[inline]
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if self.front.is_empty() && self.front.capacity() > bytes {
+            self.front.shrink_to(bytes);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        *self = Input::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Bytes are consumed once and in order, for any mix of push sizes, waiting and partial consumption.
+    #[test]
+    fn bytes_are_seen_in_order() {
+        let bytes: Vec<u8> = (0..5 * BLOCK_BYTES)
+            .map(|at| (at / 7 % 251) as u8)
+            .collect();
+        for step in [1 << 14, 300_000, BLOCK_BYTES + 1] {
+            let (mut input, mut seen, mut received) = (Input::default(), 0, 0);
+            let mut round = 0;
+            while seen < bytes.len() {
+                let next = (received + step).min(bytes.len());
+                input.push(&bytes[received..next], round % 5 != 0);
+                received = next;
+                assert_eq!(input.len(), received - seen);
+                if round % 3 == 2 || received == bytes.len() {
+                    input.take(|front| {
+                        assert!(front == &bytes[seen..seen + front.len()]);
+                        // Leave an incomplete request unconsumed.
+                        let used = front.len() - front.len() % 1000;
+                        let used = if received == bytes.len() {
+                            front.len()
+                        } else {
+                            used
+                        };
+                        seen += used;
+                        (used, round % 2 == 0 || received == bytes.len())
+                    });
+                }
+                round += 1;
+            }
+            assert!(input.is_empty() && received == bytes.len());
+            input.shrink_to(0);
+            assert_eq!(input.capacity(), 0);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Connection limits, derived from the configuration.
+
+use crate::base::config::{Config, OutputLimit};
+use crate::command::session::{Role, Session};
+use crate::rt::{self, memory};
+
+/// `client-output-buffer-limit`, by client class.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OutputBufferLimits {
+    normal: OutputLimit,
+    pubsub: OutputLimit,
+}
+
+impl OutputBufferLimits {
+    #[inline]
+    pub fn of(&self, session: &Session) -> OutputLimit {
+        match session.role {
+            Role::Subscriber => self.pubsub,
+            Role::Normal | Role::Monitor => self.normal,
+            // A replica's stream is buffered elsewhere, under its own limit.
+            Role::Replica => OutputLimit::default(),
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// `maxclients`, over all cores.
+    pub clients_max: usize,
+    /// Descriptors reserved for HTTP and TLS handshakes.
+    pub descriptor_shares: usize,
+    /// Idle timeout; 0 = none.
+    pub timeout_s: u64,
+    pub keepalive_s: u32,
+    pub output: OutputBufferLimits,
+    /// `client-query-buffer-limit`.
+    pub query_bytes_max: usize,
+    /// `maxmemory-clients`, over all cores; 0 = unlimited.
+    pub memory_bytes_max: usize,
+    /// Whether only this machine's clients are served (`protected-mode`).
+    pub protected: bool,
+}
+
+impl Limits {
+    pub fn of(config: &Config) -> Limits {
+        let output = config.output_limits();
+        Limits {
+            clients_max: config.clients_max(),
+            descriptor_shares: config.descriptor_shares(rt::descriptor_budget()),
+            timeout_s: config.timeout().map_or(0, |timeout| timeout.as_secs()),
+            keepalive_s: config
+                .tcp_keepalive()
+                .map_or(0, |keepalive| keepalive.as_secs() as u32),
+            output: OutputBufferLimits {
+                normal: output.normal,
+                pubsub: output.pubsub,
+            },
+            query_bytes_max: config.query_bytes_max(),
+            memory_bytes_max: config.clients_bytes_max(memory::total_bytes()),
+            protected: config.protected_mode(),
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits {
+            clients_max: 10_000,
+            descriptor_shares: 0,
+            timeout_s: 0,
+            keepalive_s: 300,
+            output: OutputBufferLimits::default(),
+            query_bytes_max: 1024 * 1024 * 1024,
+            memory_bytes_max: 0,
+            protected: true,
+        }
+    }
+}

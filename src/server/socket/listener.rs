@@ -1,0 +1,97 @@
+//! A listening socket for clients: plain TCP, TLS or Unix.
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::net::tls::Handshakes;
+use crate::rt::socket;
+
+use super::handoff::HandoffQueue;
+
+pub struct Listener {
+    socket: OwnedFd,
+    pub(super) kind: ListenerKind,
+}
+
+/// How a listener's connections reach the core that serves them.
+pub(super) enum ListenerKind {
+    /// The core that accepts them serves them.
+    Plain,
+    /// Like `Plain`, after a handshake on the TLS thread.
+    Tls(Handshakes),
+    Unix(UnixAcceptor),
+}
+
+impl ListenerKind {
+    pub fn handshakes(&self) -> Option<&Handshakes> {
+        match self {
+            ListenerKind::Tls(handshakes) => Some(handshakes),
+            ListenerKind::Plain | ListenerKind::Unix(_) => None,
+        }
+    }
+}
+
+/// A Unix socket. The kernel cannot spread its connections among several listeners, so one core accepts for all.
+pub(super) struct UnixAcceptor {
+    path: Arc<str>,
+    cores: Vec<HandoffQueue>,
+    next: usize,
+}
+
+impl UnixAcceptor {
+    /// The next core's queue, round-robin, and the socket's path.
+    pub fn next(&mut self) -> (&HandoffQueue, Arc<str>) {
+        self.next = (self.next + 1) % self.cores.len();
+        (&self.cores[self.next], self.path.clone())
+    }
+}
+
+impl Drop for UnixAcceptor {
+    fn drop(&mut self) {
+        // The file may have been removed already.
+        let _ = fs::remove_file(Path::new(&*self.path));
+    }
+}
+
+impl Listener {
+    /// A connection from the backlog, as a non-blocking socket. Never waits: `WouldBlock` if there is none.
+    pub(super) fn accept_queued(&self) -> io::Result<OwnedFd> {
+        socket::accept_queued(&self.socket)
+    }
+
+    pub(super) fn plain(socket: impl Into<OwnedFd>) -> Listener {
+        Listener {
+            socket: socket.into(),
+            kind: ListenerKind::Plain,
+        }
+    }
+
+    pub(super) fn tls(socket: impl Into<OwnedFd>, handshakes: Handshakes) -> Listener {
+        Listener {
+            socket: socket.into(),
+            kind: ListenerKind::Tls(handshakes),
+        }
+    }
+
+    /// `cores` are those that serve clients, at least one.
+    pub(super) fn unix(socket: OwnedFd, path: &str, cores: &[HandoffQueue]) -> Listener {
+        let (path, cores) = (path.into(), cores.to_vec());
+        Listener {
+            socket,
+            kind: ListenerKind::Unix(UnixAcceptor {
+                path,
+                cores,
+                next: 0,
+            }),
+        }
+    }
+}
+
+impl AsRawFd for Listener {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+}

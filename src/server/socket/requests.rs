@@ -1,0 +1,217 @@
+//! Decodes a connection's input into RESP requests and dispatches them in order.
+
+use std::ops::Range;
+
+use crate::base::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
+use crate::client::{Client, Flow};
+use crate::data::keyspace::PREFETCH_BATCH;
+use crate::net::resp::{Args, Decoded, Decoder, Error, ProtocolError, Reply, Span};
+use crate::node::{Engine, Resolved};
+
+/// Decoding buffers, shared by all connections of a core.
+#[derive(Default)]
+pub struct DecodeScratch {
+    /// For requests that arrive complete. A connection keeps its own decoder for a partial one.
+    decoder: Decoder,
+    /// Requests decoded and not dispatched.
+    pending: Vec<DecodedRequest>,
+    /// Their arguments.
+    spans: Vec<Span>,
+    /// Words of the inline commands in `pending`.
+    inline: Vec<u8>,
+    /// Bytes of empty requests after the last one decoded.
+    trailing: usize,
+}
+
+/// A request decoded and not dispatched.
+struct DecodedRequest {
+    spans: Range<usize>,
+    /// Its length in the input, including empty requests before it.
+    bytes: usize,
+    inline: bool,
+    resolved: Resolved,
+}
+
+impl DecodeScratch {
+    /// Records the length of the trailing empty requests.
+    fn finish(&mut self, skipped: usize) {
+        self.trailing = skipped;
+    }
+}
+
+/// Rejects a partial request that announces more than an unauthenticated client may have buffered.
+fn check_unauthenticated_limits(
+    decoder: &Decoder,
+    client: &Client,
+    engine: &Engine,
+) -> Option<ProtocolError> {
+    let (args, bytes) = decoder.declared_sizes();
+    let message = if args > UNAUTHENTICATED_ARGS_MAX {
+        "unauthenticated multibulk length"
+    } else if bytes > UNAUTHENTICATED_BULK_BYTES_MAX {
+        "unauthenticated bulk length"
+    } else {
+        return None;
+    };
+    engine
+        .is_unauthenticated(client)
+        .then(|| ProtocolError(message.into()))
+}
+
+/// The requests of one connection.
+#[derive(Default)]
+pub struct Requests {
+    /// The decoder state of a partial request.
+    decoder: Option<Box<Decoder>>,
+}
+
+impl Requests {
+    /// The decoder of a partially received request, if any.
+    pub fn incomplete(&self) -> Option<&Decoder> {
+        self.decoder.as_deref()
+    }
+
+    /// Discards a partially received request.
+    pub fn clear(&mut self) {
+        self.decoder = None;
+    }
+
+    /// Decodes and dispatches the requests in `bytes`, while at most `output_max` bytes of replies are buffered.
+    /// Returns the bytes consumed, and whether to continue, retry the next request later, or close the connection.
+    #[inline]
+    pub fn dispatch(
+        &mut self,
+        bytes: &[u8],
+        client: &mut Client,
+        id: u64,
+        engine: &mut Engine,
+        scratch: &mut DecodeScratch,
+        output_max: usize,
+    ) -> (usize, Flow) {
+        let mut offset = 0;
+        while offset < bytes.len() {
+            let decoded = self.decode_ahead(&bytes[offset..], client, engine, scratch);
+            for request in &scratch.pending {
+                engine.prefetch(client, &request.resolved);
+            }
+            let mut consumed = 0;
+            for request in &scratch.pending {
+                let spans = &scratch.spans[request.spans.clone()];
+                let buffer = if request.inline {
+                    &scratch.inline[..]
+                } else {
+                    &bytes[offset + consumed..]
+                };
+                let args = Args::new(buffer, spans);
+                let flow = if client.out.len() + client.splices.bytes() > output_max
+                    || engine.is_iteration_over()
+                {
+                    Flow::Wait
+                } else {
+                    engine.dispatch(client, id, &request.resolved, args)
+                };
+                match flow {
+                    Flow::Continue => {}
+                    Flow::Wait => {
+                        // Decoding restarts at this request.
+                        self.decoder = None;
+                        return (offset + consumed, Flow::Wait);
+                    }
+                    Flow::Close => return (bytes.len(), Flow::Close),
+                }
+                consumed += request.bytes;
+            }
+            offset += consumed + scratch.trailing;
+            match decoded {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    let text = format!("ERR Protocol error: {}", error.0);
+                    client.reply(&Reply::Error(Error::new(text)));
+                    return (bytes.len(), Flow::Close);
+                }
+            }
+        }
+        (offset, Flow::Continue)
+    }
+
+    /// Decodes the next few requests and resolves their commands, for prefetching. Returns whether there may be more.
+    /// An error applies after the requests that were decoded.
+    #[inline]
+    fn decode_ahead(
+        &mut self,
+        bytes: &[u8],
+        client: &Client,
+        engine: &Engine,
+        scratch: &mut DecodeScratch,
+    ) -> Result<bool, ProtocolError> {
+        scratch.pending.clear();
+        Span::recycle(&mut scratch.spans);
+        scratch.inline.clear();
+        let mut partial = self.decoder.take();
+        let mut offset = 0;
+        // Bytes of empty requests (`\r\n`), which count towards the next request.
+        let mut skipped = 0;
+        while scratch.pending.len() < PREFETCH_BATCH && offset < bytes.len() {
+            let decoder = partial.as_deref_mut().unwrap_or(&mut scratch.decoder);
+            let rest = &bytes[offset..];
+            let decoded = decoder.decode(rest).inspect_err(|_| {
+                // This may be the core's shared decoder: reset it for the next connection.
+                *decoder = Decoder::default();
+            })?;
+            let (used, inline) = match decoded {
+                Decoded::Request(used) => (used, false),
+                Decoded::Inline(used) => (used, true),
+                Decoded::Incomplete => {
+                    if let Some(error) = check_unauthenticated_limits(decoder, client, engine) {
+                        *decoder = Decoder::default();
+                        return Err(error);
+                    }
+                    let state = partial.take();
+                    self.decoder = Some(
+                        state.unwrap_or_else(|| Box::new(std::mem::take(&mut scratch.decoder))),
+                    );
+                    scratch.finish(skipped);
+                    return Ok(false);
+                }
+            };
+            offset += used;
+            if decoder.spans().is_empty() {
+                if let Some(replica) = &client.replica {
+                    replica.mark_active(engine.now_ms());
+                }
+                skipped += used;
+                partial = None;
+                continue;
+            }
+            let start = scratch.spans.len();
+            // Spans are relative to the start of the request, including empty requests before it. Those of inline
+            // commands are relative to `scratch.inline`.
+            let shift = if inline {
+                scratch.inline.len()
+            } else {
+                skipped
+            };
+            let shift = shift as u32;
+            scratch
+                .spans
+                .extend(decoder.spans().iter().map(|span| span.shifted(shift)));
+            let spans = start..scratch.spans.len();
+            let buffer = if inline { decoder.inline() } else { rest };
+            let resolved = engine.resolve(client, Args::new(buffer, decoder.spans()));
+            scratch.pending.push(DecodedRequest {
+                spans,
+                bytes: used + skipped,
+                inline,
+                resolved,
+            });
+            if inline {
+                scratch.inline.extend_from_slice(decoder.inline());
+            }
+            skipped = 0;
+            partial = None;
+        }
+        scratch.finish(skipped);
+        Ok(true)
+    }
+}

@@ -1,0 +1,200 @@
+//! A connection's socket I/O: send buffers, operations in flight and TLS encryption.
+//!
+//! With TLS, the connection's session decrypts received bytes before
+//! [`Connection::receive`](super::connection::Connection::receive) sees them, and replies are encrypted here.
+
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+
+use crate::base::limits::TLS_ENCRYPT_BYTES_MAX;
+use crate::client::Splices;
+use crate::net::tls::Session;
+use crate::rt::ring::{Ring, VectoredSend};
+use crate::rt::socket::Socket;
+
+/// Capacity that an empty buffer keeps while its connection is in use, in bytes.
+pub const BUFFER_BYTES_RETAINED: usize = 256 * 1024;
+
+/// A connection's socket and its operations in flight.
+pub struct Transport {
+    pub socket: Socket,
+    /// `Some` for a TLS connection.
+    pub session: Option<Box<Session>>,
+    /// Replies to encrypt piece by piece, and how many of their bytes are encrypted.
+    plaintext: Vec<u8>,
+    encrypted: usize,
+    /// Bytes handed to the kernel, and how many of them it took.
+    sending: Vec<u8>,
+    splices: Splices,
+    vectored: Option<Box<VectoredSend>>,
+    sent: usize,
+    send_in_flight: bool,
+    pub receive_in_flight: bool,
+}
+
+impl Transport {
+    pub fn new(socket: Socket, session: Option<Box<Session>>) -> Self {
+        Transport {
+            socket,
+            session,
+            plaintext: Vec::new(),
+            encrypted: 0,
+            sending: Vec::new(),
+            splices: Splices::default(),
+            vectored: None,
+            sent: 0,
+            send_in_flight: false,
+            receive_in_flight: false,
+        }
+    }
+
+    pub fn descriptor(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+
+    /// Starts a multishot receive.
+    pub fn receive(&mut self, ring: &Ring, id: u64) {
+        self.receive_in_flight = true;
+        ring.receive(self.socket.as_raw_fd(), id);
+    }
+
+    /// Swaps `out` into the send buffer and starts a send. Returns false if `out` is empty or a send is in flight.
+    #[inline]
+    pub fn send(&mut self, ring: &Ring, id: u64, out: &mut Vec<u8>, splices: &mut Splices) -> bool {
+        if self.send_in_flight || out.is_empty() {
+            return false;
+        }
+        if self.session.is_some() {
+            self.plaintext.clear();
+            self.plaintext.shrink_to(BUFFER_BYTES_RETAINED);
+            std::mem::swap(&mut self.plaintext, out);
+            self.encrypted = 0;
+            return self.encrypt_and_send(ring, id);
+        }
+        self.sending.clear();
+        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
+        std::mem::swap(&mut self.sending, out);
+        if !splices.is_empty() {
+            std::mem::swap(&mut self.splices, splices);
+        }
+        self.sent = 0;
+        self.send_rest(ring, id);
+        true
+    }
+
+    /// Encrypts and sends the next piece of `plaintext`. Returns whether a send was started.
+    fn encrypt_and_send(&mut self, ring: &Ring, id: u64) -> bool {
+        let end = (self.encrypted + TLS_ENCRYPT_BYTES_MAX).min(self.plaintext.len());
+        let Some(session) = self.session.as_mut().filter(|_| self.encrypted < end) else {
+            return false;
+        };
+        self.sending.clear();
+        self.sending.shrink_to(BUFFER_BYTES_RETAINED);
+        let piece = &self.plaintext[self.encrypted..end];
+        (self.encrypted, self.sent) = (end, 0);
+        if session.encrypt(piece, &mut self.sending).is_err() {
+            // The TLS session has ended. After the shutdown, the receive in flight reports that.
+            (self.encrypted, self.sending) = (self.plaintext.len(), Vec::new());
+            self.socket.shutdown();
+            return false;
+        }
+        self.send_rest(ring, id);
+        true
+    }
+
+    fn send_rest(&mut self, ring: &Ring, id: u64) {
+        self.send_in_flight = true;
+        if !self.splices.is_empty() {
+            let slices = self.splices.slices(&self.sending, self.sent);
+            let vectored = self.vectored.get_or_insert_default();
+            // SAFETY: as below, for `splices` and `vectored` too.
+            return unsafe { ring.send_vectored(self.socket.as_raw_fd(), slices, vectored, id) };
+        }
+        // SAFETY: `sending` is not touched while a send is in flight, and the connection, boxed, is
+        // kept until its completion was seen.
+        unsafe { ring.send(self.socket.as_raw_fd(), &self.sending[self.sent..], id) };
+    }
+
+    /// Handles a send completion, and sends the remainder if `may_continue`. Returns whether a send is in flight.
+    ///
+    /// # Errors
+    /// If the send failed: the connection is broken.
+    pub fn on_send(
+        &mut self,
+        ring: &Ring,
+        id: u64,
+        result: io::Result<usize>,
+        may_continue: bool,
+    ) -> io::Result<bool> {
+        self.send_in_flight = false;
+        self.sent += result?;
+        if !self.splices.is_empty() && self.sent == self.sending.len() + self.splices.bytes() {
+            // Release the spliced values now: their keys may have been deleted meanwhile.
+            self.splices.clear();
+            self.sent = self.sending.len();
+        }
+        if self.sent < self.sending.len() + self.splices.bytes() && may_continue {
+            self.send_rest(ring, id);
+        } else if may_continue {
+            self.encrypt_and_send(ring, id);
+        }
+        Ok(self.send_in_flight)
+    }
+
+    pub fn unsent_bytes(&self) -> usize {
+        self.sending.len() + self.splices.bytes() - self.sent + self.plaintext.len()
+            - self.encrypted
+    }
+
+    /// Memory held by the buffers, in bytes.
+    pub fn capacity(&self) -> usize {
+        let session = self
+            .session
+            .as_ref()
+            .map_or(0, |session| session.capacity());
+        self.sending.capacity() + self.splices.bytes() + self.plaintext.capacity() + session
+    }
+
+    pub fn is_sending(&self) -> bool {
+        self.send_in_flight
+    }
+
+    /// Frees the buffers of an idle connection.
+    pub fn release_buffers(&mut self) {
+        if !self.send_in_flight {
+            (self.sending, self.sent) = (Vec::new(), 0);
+            (self.plaintext, self.encrypted) = (Vec::new(), 0);
+            (self.splices, self.vectored) = Default::default();
+        }
+    }
+
+    /// Takes the plaintext that arrived with the end of the TLS handshake, and whether the client has closed.
+    pub fn take_initial_data(&mut self) -> (Vec<u8>, bool) {
+        let session = self.session.as_mut();
+        session.map_or_else(Default::default, |tls| {
+            (tls.take_initial_data(), tls.peer_closed())
+        })
+    }
+
+    /// Sends TLS `close_notify`; does nothing without TLS.
+    pub fn send_close_notify(&mut self) {
+        if let Some(session) = &mut self.session {
+            self.socket.send_last(&session.close_notify());
+        }
+    }
+
+    /// Whether no kernel operation is in flight.
+    pub fn is_idle(&self) -> bool {
+        !self.send_in_flight && !self.receive_in_flight
+    }
+}
+
+impl Drop for Transport {
+    /// Leaks the buffers that the kernel may still read. This happens only when a bug ends the core.
+    fn drop(&mut self) {
+        if self.send_in_flight {
+            std::mem::forget(std::mem::take(&mut self.sending));
+            std::mem::forget((std::mem::take(&mut self.splices), self.vectored.take()));
+        }
+    }
+}

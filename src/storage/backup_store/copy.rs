@@ -1,0 +1,134 @@
+//! Copies an RDB stream from a server and validates it on the way, so that only a complete file is kept.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use crate::data::rdb::{FileReader, Item, RdbError};
+
+use super::file::Target;
+
+/// The prefix of [`copy`] errors caused by the target rather than the server.
+pub const WRITE_FAILED: &str = "write failed";
+
+/// The amount of data copied.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Copied {
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+impl fmt::Display for Copied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} keys, {} bytes", self.keys, self.bytes)
+    }
+}
+
+/// A reader that also writes its data to a target.
+struct TeeReader<R> {
+    from: R,
+    target: Box<dyn Target>,
+    /// The bytes of the last read, not yet written. They may extend past the end of the RDB file.
+    last: Vec<u8>,
+    written_bytes: u64,
+    write_error: Option<io::Error>,
+}
+
+impl<R: Read> TeeReader<R> {
+    fn write_last(&mut self, count: usize) -> io::Result<()> {
+        self.target.write_all(&self.last[..count])?;
+        self.written_bytes += count as u64;
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for TeeReader<R> {
+    /// Another read means that the parser has not reached the end, so all earlier bytes belong to the file.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Err(error) = self.write_last(self.last.len()) {
+            self.write_error = Some(error);
+            return Err(io::ErrorKind::Other.into());
+        }
+        self.last.clear();
+        let count = self.from.read(buffer)?;
+        self.last.extend_from_slice(&buffer[..count]);
+        Ok(count)
+    }
+}
+
+/// Copies the RDB file at the start of `from`. Calls `on_item` with each item and the totals before it.
+///
+/// # Errors
+/// A message that says whether the source or the target failed.
+pub fn copy(
+    from: impl Read,
+    target: Box<dyn Target>,
+    on_item: &mut dyn FnMut(&Item<'_>, Copied),
+) -> Result<Copied, String> {
+    let invalid = |damage: RdbError| format!("invalid snapshot from the server: {damage}");
+    let tee = TeeReader {
+        from,
+        target,
+        last: Vec::new(),
+        written_bytes: 0,
+        write_error: None,
+    };
+    let mut reader = FileReader::new(tee).map_err(invalid)?;
+    let mut keys = 0;
+    let end = loop {
+        let bytes = reader.position();
+        match reader.next_item() {
+            Ok(Item::End) => break Ok(()),
+            Ok(item) => {
+                on_item(&item, Copied { keys, bytes });
+                keys += u64::from(matches!(item, Item::Entry(entry) if !entry.continues));
+            }
+            Err(damage) => break Err(damage),
+        }
+    };
+    let bytes = reader.position();
+    let (_, mut tee) = reader.into_rest();
+    if let Some(error) = tee.write_error {
+        return Err(format!("{WRITE_FAILED}: {error}"));
+    }
+    end.map_err(invalid)?;
+    let last = (bytes - tee.written_bytes) as usize;
+    let finished = tee.write_last(last).and_then(|()| tee.target.finish());
+    finished.map_err(|error| format!("{WRITE_FAILED}: {error}"))?;
+    Ok(Copied { keys, bytes })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::super::Location;
+    use crate::data::rdb::{FileWriter, RdbFormat};
+    use crate::data::value::{Kind, Text};
+
+    fn file() -> Vec<u8> {
+        let mut writer = FileWriter::new(RdbFormat::Plain, false, &[]);
+        let value = Text::value(b"value").into_value();
+        writer.entry(0, b"key", 0, value.view());
+        writer.finish()
+    }
+
+    #[test]
+    fn only_a_complete_valid_file_is_stored() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        let intact = file();
+        let write = |bytes: &[u8]| location.write("a.rdb", Cursor::new(bytes));
+        let copied = write(&[&intact[..], b"what follows"].concat()).unwrap();
+        assert_eq!((copied.keys, copied.bytes), (1, intact.len() as u64));
+        let path = folder.path().join("a.rdb");
+        assert_eq!(std::fs::read(&path).unwrap(), intact);
+
+        let mut invalid = intact.clone();
+        invalid[14] ^= 1;
+        for bytes in [&intact[..intact.len() - 1], &invalid, b""] {
+            write(bytes).unwrap_err();
+            assert_eq!(std::fs::read(&path).unwrap(), intact);
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

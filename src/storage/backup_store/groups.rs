@@ -1,0 +1,317 @@
+//! Backups of a partitioned cluster: a file for each group, in a subfolder named after its slots.
+//!
+//! ```text
+//! FOLDER/quorate-DATE.rdb                     all slots: from before the first split
+//! FOLDER/slots-0-8191/quorate-DATE.rdb
+//! FOLDER/slots-8192-16383/quorate-DATE.rdb
+//! ```
+//! A split changes the names, so both sides make a backup at once, and those from before it stay until both
+//! have enough newer ones.
+
+use std::cmp::Reverse;
+use std::path::PathBuf;
+
+use crate::base::clock;
+use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
+use crate::base::slot::SlotRange;
+
+use super::file::PARTIAL;
+use super::{Location, is_backup, name};
+
+/// The auxiliary field with the slots of a group's snapshot. It is the first; a snapshot of all slots has none.
+pub const SLOTS_FIELD: &str = "quorate-slots";
+
+/// The auxiliary field of a partial export: one for each range of slots that was left out.
+pub const MISSING_SLOTS_FIELD: &str = "quorate-missing-slots";
+
+const FOLDER_PREFIX: &str = "slots-";
+
+/// The inverse of a [`SlotRange`]'s `Display`.
+///
+/// # Errors
+/// The text is not a valid slot range.
+pub fn parse_slots(text: &[u8]) -> Result<SlotRange, String> {
+    let parse = || {
+        let text = str::from_utf8(text).ok()?;
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let (start, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+        (start <= last && last < SlotRange::ALL.end).then(|| SlotRange {
+            start,
+            end: last + 1,
+        })
+    };
+    parse().ok_or_else(|| format!("invalid slot range '{}'", text.escape_ascii()))
+}
+
+/// The slots that are in none of the ranges.
+///
+/// # Errors
+/// A range of slots in which two of the ranges overlap.
+pub fn missing_slots(ranges: &[SlotRange]) -> Result<Vec<SlotRange>, SlotRange> {
+    let mut ranges = ranges.to_vec();
+    ranges.sort_by_key(|range| range.start);
+    let mut pairs = ranges.windows(2);
+    match pairs.find_map(|pair| common_slots(pair[0], pair[1])) {
+        Some(twice) => Err(twice),
+        None => Ok(slots_without(SlotRange::ALL, &ranges)),
+    }
+}
+
+/// The parts of `slots` that are in none of the ranges, in slot order. The ranges may overlap.
+pub fn slots_without(slots: SlotRange, ranges: &[SlotRange]) -> Vec<SlotRange> {
+    let mut ranges = ranges.to_vec();
+    ranges.sort_by_key(|range| range.start);
+    let (mut left, mut start) = (Vec::new(), slots.start);
+    for range in ranges {
+        let end = range.start.min(slots.end);
+        left.push(SlotRange { start, end });
+        start = start.max(range.end);
+    }
+    left.push(SlotRange { start, ..slots });
+    left.retain(|range| range.count() > 0);
+    left
+}
+
+/// The slots that are in both ranges, if any.
+pub fn common_slots(one: SlotRange, other: SlotRange) -> Option<SlotRange> {
+    one.overlaps(other).then(|| SlotRange {
+        start: one.start.max(other.start),
+        end: one.end.min(other.end),
+    })
+}
+
+/// A file in the folder of the group with these slots.
+struct BackupFile {
+    name: String,
+    slots: SlotRange,
+}
+
+impl BackupFile {
+    /// A chronological sort key. Within one second, the smaller range is the later backup.
+    fn age_order(&self) -> (&str, Reverse<usize>) {
+        (&self.name, Reverse(self.slots.count()))
+    }
+
+    /// Whether each of its slots is in `count` later backups.
+    fn is_superseded(&self, backups: &[BackupFile], count: usize) -> bool {
+        let later = backups.iter();
+        let later = later.filter(|one| one.age_order() > self.age_order());
+        let later: Vec<SlotRange> = later.map(|one| one.slots).collect();
+        // The number of backups that hold a slot falls only where one ends.
+        let ends = later.iter().map(|slots| slots.end);
+        ends.chain([self.slots.start])
+            .filter(|slot| self.slots.contains(*slot))
+            .all(|slot| later.iter().filter(|one| one.contains(slot)).count() >= count)
+    }
+}
+
+/// The backups that a restore takes from a location.
+pub struct Newest {
+    /// Files with the slots to take from them, in slot order.
+    pub parts: Vec<(PathBuf, SlotRange)>,
+    /// Backups skipped because they are dated in the future.
+    pub future: Vec<PathBuf>,
+}
+
+impl Location {
+    /// The backup location of the group with these slots.
+    pub fn of_group(&self, slots: SlotRange) -> Location {
+        let name = format!("{FOLDER_PREFIX}{slots}");
+        match self {
+            Location::Folder(folder) if slots == SlotRange::ALL => Location::Folder(folder.clone()),
+            Location::Folder(folder) => Location::Folder(folder.join(name)),
+            Location::Bucket(bucket, folder) if slots == SlotRange::ALL => {
+                Location::Bucket(bucket.clone(), folder.clone())
+            }
+            Location::Bucket(bucket, folder) => {
+                Location::Bucket(bucket.clone(), format!("{folder}/{name}"))
+            }
+        }
+    }
+
+    /// The files of the groups, past and present, that have any of these slots.
+    fn files_with(&self, wanted: SlotRange) -> Result<Vec<BackupFile>, String> {
+        let top: Vec<String> = self.list()?.into_keys().collect();
+        let parse = |name: &String| parse_slots(name.strip_prefix(FOLDER_PREFIX)?.as_bytes()).ok();
+        let mut files = Vec::new();
+        for slots in top.iter().filter_map(parse) {
+            if slots.overlaps(wanted) && slots != SlotRange::ALL {
+                let names = self.of_group(slots).list()?.into_keys();
+                files.extend(names.map(|name| BackupFile { name, slots }));
+            }
+        }
+        let slots = SlotRange::ALL;
+        files.extend(top.into_iter().map(|name| BackupFile { name, slots }));
+        Ok(files)
+    }
+
+    /// The newest backups. Those dated after `now_s` are skipped, unless their slots have no other.
+    ///
+    /// Each of the `wanted` slots comes from the newest backup that holds it. Without `wanted`, files are taken whole:
+    /// one that shares slots with a newer one is from before a split, and is left out. Either way slots may be missing.
+    ///
+    /// # Errors
+    /// The location cannot be listed.
+    pub fn newest(&self, wanted: Option<SlotRange>, now_s: u64) -> Result<Newest, String> {
+        let mut all = self.files_with(wanted.unwrap_or_default())?;
+        all.retain(|one| is_backup(&one.name));
+        let latest = name(now_s + BACKUP_CLOCK_SKEW_S_MAX);
+        all.sort_by(|one, other| other.age_order().cmp(&one.age_order()));
+        all.sort_by_key(|one| one.name > latest);
+        let (mut parts, mut taken, mut future) = (Vec::new(), Vec::new(), Vec::new());
+        for BackupFile { name, slots } in all {
+            let offered = common_slots(slots, wanted.unwrap_or_default()).unwrap_or(slots);
+            let mut new = slots_without(offered, &taken);
+            new.retain(|part| wanted.is_some() || *part == slots);
+            let path = self.of_group(slots).path(&name);
+            parts.extend(new.iter().map(|part| (path.clone(), *part)));
+            if new.is_empty() && name > latest {
+                future.push(path);
+            }
+            taken.extend(new);
+        }
+        parts.sort_by_key(|(_, slots)| slots.start);
+        Ok(Newest { parts, future })
+    }
+
+    /// Applies the retention after the group with these slots has `created` a backup. Its own backups are pruned to
+    /// `count`. An older one of a former group that had any of its slots is removed once each of that backup's slots
+    /// is in `count` later ones. The backups of other groups stay.
+    ///
+    /// # Errors
+    /// The location cannot be listed, or a backup cannot be removed.
+    pub fn prune(&self, slots: SlotRange, count: usize, created: &str) -> Result<(), String> {
+        self.of_group(slots).retain_newest(count, created)?;
+        let mut former = self.files_with(slots)?;
+        former.retain(|one| {
+            let name = one.name.strip_suffix(PARTIAL).unwrap_or(&one.name);
+            one.slots != slots && is_backup(name) && name <= created
+        });
+        let span = |one: SlotRange, other: SlotRange| SlotRange {
+            start: one.start.min(other.start),
+            end: one.end.max(other.end),
+        };
+        let Some(affected) = former.iter().map(|one| one.slots).reduce(span) else {
+            return Ok(());
+        };
+        let (mut backups, latest) = (self.files_with(affected)?, name(clock::now_ms() / 1000));
+        backups.retain(|one| is_backup(&one.name) && one.name <= latest);
+        former.retain(|one| one.is_superseded(&backups, count));
+        for BackupFile { name, slots } in former {
+            let location = self.of_group(slots);
+            location.remove(&name)?;
+            if let Location::Folder(folder) = location
+                && slots != SlotRange::ALL
+            {
+                // Fails unless that was its last file.
+                let _ = std::fs::remove_dir(folder);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(text: &str) -> SlotRange {
+        parse_slots(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn gaps_and_overlaps_are_found() {
+        let missing = |texts: [&str; 2]| missing_slots(&texts.map(range));
+        assert_eq!(missing(["8-16383", "0-7"]), Ok(Vec::new()));
+        let gaps = ["0", "8", "16383"].map(range);
+        assert_eq!(missing(["1-7", "9-16382"]), Ok(gaps.into()));
+        assert_eq!(missing(["0-16383", "5-9"]), Err(range("5-9")));
+        for text in ["", "5-4", "0-16384", "0-65535", "1-2-3"] {
+            parse_slots(text.as_bytes()).unwrap_err();
+        }
+    }
+
+    fn add(location: &Location, slots: &str, started_s: u64) -> PathBuf {
+        let path = location.of_group(range(slots)).path(&name(started_s));
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "").unwrap();
+        path
+    }
+
+    #[test]
+    fn a_backup_from_before_a_split_yields_to_a_newer_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::Folder(folder.path().into());
+        let add = |slots, started_s| add(&location, slots, started_s);
+        let newest = || {
+            let parts = location.newest(None, 30).unwrap().parts;
+            Vec::from_iter(parts.into_iter().map(|(path, _)| path))
+        };
+        let future = vec![add("0-99", 1_000_000)];
+        assert_eq!(newest(), future);
+        let whole = vec![add("0-16383", 10)];
+        assert_eq!(newest(), whole);
+        let mut groups = vec![future[0].clone(), add("100-16383", 10)];
+        assert_eq!(newest(), groups);
+        groups[0] = add("0-99", 20);
+        assert_eq!(newest(), groups);
+        // The cluster was restored as one group.
+        let whole = vec![add("0-16383", 30)];
+        assert_eq!(newest(), whole);
+        assert_eq!(location.newest(None, 30).unwrap().future, future);
+    }
+
+    #[test]
+    fn each_wanted_slot_comes_from_its_newest_backup() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::Folder(folder.path().into());
+        let files = [
+            ("0-16383", 10),
+            ("0-99", 20),
+            ("200-299", 20),
+            ("100-199", 9999),
+        ];
+        let [whole, _, middle, future] = files.map(|(slots, at_s)| add(&location, slots, at_s));
+        let newest = location.newest(Some(range("100-399")), 30).unwrap();
+        let parts = [
+            (&whole, "100-199"),
+            (&middle, "200-299"),
+            (&whole, "300-399"),
+        ];
+        assert_eq!(
+            newest.parts,
+            parts.map(|(path, slots)| (path.clone(), range(slots)))
+        );
+        assert_eq!(newest.future, [future]);
+    }
+
+    #[test]
+    fn a_backup_from_before_a_split_is_pruned_once_all_its_slots_have_enough_newer_ones() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::Folder(folder.path().into());
+        let old = [("0-16383", 1), ("0-16383", 2), ("100-16383", 3)];
+        let old = old.map(|(slots, started_s)| add(&location, slots, started_s));
+        let future = add(&location, "200-16383", 99_000_000_000);
+        for (slots, started_s, expected) in [
+            ("0-99", 4, [false, true, true]),
+            ("0-99", 5, [false, true, true]),
+            ("100-199", 6, [false, true, true]),
+            ("100-199", 7, [false, true, true]),
+            ("200-16383", 8, [false, false, true]),
+            ("200-16383", 9, [false, false, false]),
+        ] {
+            add(&location, slots, started_s);
+            location.prune(range(slots), 2, &name(started_s)).unwrap();
+            assert_eq!(
+                old.each_ref().map(|path| path.exists()),
+                expected,
+                "{started_s}"
+            );
+        }
+        assert!(future.exists() && !old[2].parent().unwrap().exists());
+        // Pruning one group does not affect another.
+        location.prune(range("0-99"), 1, &name(5)).unwrap();
+        let count = |slots| location.of_group(range(slots)).backups().unwrap().len();
+        assert_eq!(["0-99", "100-199"].map(count), [1, 2]);
+    }
+}

@@ -1,0 +1,449 @@
+//! Backup storage: RDB files in a folder, or in a bucket of S3-compatible storage.
+//!
+//! ```text
+//! mod.rs        a backup location: naming, listing and retention
+//! copy.rs       validates and copies a snapshot from a server
+//! groups.rs     the backups of a partitioned cluster
+//! metadata.rs   users and settings in a backup
+//! file.rs       writes one file
+//! output.rs     the destination of an export: also pipes, and compression
+//! bucket.rs     an S3 bucket
+//! transport.rs  HTTP requests to it
+//! ```
+//!
+//! Invariants
+//! - A backup gets its final name only when it is complete and durable. It was validated to its end while it was written.
+//! - Only older backups are removed, and the remains of attempts that failed before them.
+//! - A backup is removed only when each of its slots is in the configured number of newer backups.
+//! - A backup that is dated in the future neither replaces nor displaces another, and is never removed.
+//! - Every call blocks, so nothing here runs on a serving core.
+//!
+//! Scheduling is left to `server/assembly/backup_scheduler.rs`, or to the caller of `quorate backup`.
+
+mod bucket;
+mod copy;
+mod file;
+mod groups;
+mod metadata;
+mod output;
+mod transport;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::clock;
+use crate::base::limits::BACKUP_CLOCK_SKEW_S_MAX;
+
+use bucket::Bucket;
+use file::{BUSY, LocalFile, PARTIAL};
+
+pub use copy::{Copied, WRITE_FAILED, copy};
+pub use file::{Access, Target};
+pub use groups::{
+    MISSING_SLOTS_FIELD, Newest, SLOTS_FIELD, common_slots, missing_slots, parse_slots,
+    slots_without,
+};
+pub use metadata::Metadata;
+pub use output::Output;
+
+/// The URL scheme of a bucket.
+const S3: &str = "s3://";
+
+const NAME_PREFIX: &str = "quorate-";
+const NAME_SUFFIX: &str = ".rdb";
+
+/// Attempts to find an unused name, one per second.
+const NAME_ATTEMPTS: usize = 30;
+
+/// The files and subfolders of a folder, with their sizes.
+type Listing = BTreeMap<String, u64>;
+
+/// An existing backup.
+pub struct StoredBackup {
+    /// The start time, in Unix seconds.
+    pub started_s: u64,
+    pub bytes: u64,
+}
+
+impl StoredBackup {
+    /// Whether it is dated after `now_s` by more than the allowed clock skew.
+    pub fn is_future(&self, now_s: u64) -> bool {
+        self.started_s > now_s + BACKUP_CLOCK_SKEW_S_MAX
+    }
+}
+
+/// A local folder, or a key prefix in a bucket.
+pub enum Location {
+    Folder(PathBuf),
+    Bucket(Arc<Bucket>, String),
+}
+
+/// Whether `path` is an S3 URL.
+pub fn is_remote(path: &Path) -> bool {
+    path.to_str().is_some_and(|path| path.starts_with(S3))
+}
+
+/// Credentials in a URL are never used. They would become part of a path, and so of every message about it.
+///
+/// `@`, `:` and `?` alone are valid in a key, and Ceph names buckets `tenant:bucket`.
+fn reject_credentials(text: &str) -> Result<(), String> {
+    const PARAMETERS: [&str; 6] = ["credential", "key", "pass", "secret", "signature", "token"];
+    let Some((_, rest)) = text.split_once("://") else {
+        return Ok(());
+    };
+    let authority = rest.split('/').next().unwrap_or_default();
+    let has_login = authority.contains('@') || (authority.contains(':') && rest.contains('@'));
+    let query = rest
+        .split_once('?')
+        .map_or("", |(_, query)| query)
+        .to_lowercase();
+    let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    if has_login || pairs.any(|(name, _)| PARAMETERS.iter().any(|part| name.contains(part))) {
+        let advice = "use s3://bucket/folder with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+        return Err(format!("credentials in a URL are not supported: {advice}"));
+    }
+    Ok(())
+}
+
+/// Opens a local or remote file for reading.
+///
+/// # Errors
+/// The file is missing or unreadable.
+pub fn open(path: &Path) -> Result<Box<dyn Read>, String> {
+    if let Some(path) = path.to_str().filter(|path| path.starts_with(S3))
+        && let (Location::Bucket(bucket, folder), name) = Location::of_file(path)?
+    {
+        return Ok(Box::new(bucket.read(&folder, &name)?));
+    }
+    let file = fs::File::open(path).map_err(|error| error.to_string())?;
+    Ok(Box::new(file))
+}
+
+/// The file name of a backup started at this Unix time. Names sort chronologically.
+pub fn name(started_s: u64) -> String {
+    format!("{NAME_PREFIX}{}{NAME_SUFFIX}", date(started_s))
+}
+
+/// A copy that the user has renamed, such as `quorate-before-upgrade.rdb`, is neither restored nor removed.
+fn is_backup(name: &str) -> bool {
+    let date = name
+        .strip_prefix(NAME_PREFIX)
+        .and_then(|name| name.strip_suffix(NAME_SUFFIX));
+    let parts = date.and_then(|date| date.as_bytes().split_at_checked(8));
+    parts.is_some_and(|(day, time)| {
+        let is_of_time = |byte: &u8| byte.is_ascii_digit() || b"TZ-".contains(byte);
+        day.iter().all(u8::is_ascii_digit) && time.iter().all(is_of_time)
+    })
+}
+
+impl Location {
+    /// A folder, or `s3://bucket/folder`.
+    ///
+    /// # Errors
+    /// The URL holds credentials, or the environment's S3 settings are invalid.
+    pub fn parse(text: &str) -> Result<Location, String> {
+        reject_credentials(text)?;
+        let Some(rest) = text.strip_prefix(S3) else {
+            return Ok(Location::Folder(text.into()));
+        };
+        let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
+        Ok(Location::Bucket(Bucket::open(bucket)?, folder.into()))
+    }
+
+    /// Splits a path into its location and file name.
+    ///
+    /// # Errors
+    /// As [`Location::parse`], or the path names no file.
+    pub fn of_file(path: &str) -> Result<(Location, String), String> {
+        reject_credentials(path)?;
+        let (folder, name) = match path.rsplit_once('/') {
+            Some(("", name)) => ("/", name),
+            Some(parts) => parts,
+            None => (".", path),
+        };
+        let is_bucket = path
+            .strip_prefix(S3)
+            .is_some_and(|rest| !rest.contains('/'));
+        if name.is_empty() || is_bucket {
+            return Err(format!("{path}: missing file name"));
+        }
+        Ok((Location::parse(folder)?, name.into()))
+    }
+
+    /// The full path of file `name`.
+    pub fn path(&self, name: &str) -> PathBuf {
+        match self {
+            Location::Folder(folder) => folder.join(name),
+            Location::Bucket(bucket, folder) => bucket.path(folder, name).into(),
+        }
+    }
+
+    /// Lists the backups, oldest first.
+    ///
+    /// # Errors
+    /// The location cannot be listed.
+    pub fn backups(&self) -> Result<Vec<String>, String> {
+        let names = self.list()?.into_keys();
+        Ok(names.filter(|name| is_backup(name)).collect())
+    }
+
+    /// The backups whose names are dates, the oldest first.
+    ///
+    /// # Errors
+    /// The location cannot be listed.
+    pub fn dated(&self) -> Result<Vec<StoredBackup>, String> {
+        let dated = self.list()?.into_iter().filter_map(|(name, bytes)| {
+            let started_s = parse_date(name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?)?;
+            Some(StoredBackup { started_s, bytes })
+        });
+        Ok(dated.collect())
+    }
+
+    fn list(&self) -> Result<Listing, String> {
+        let folder = match self {
+            Location::Folder(folder) => folder,
+            Location::Bucket(bucket, folder) => return bucket.list(folder),
+        };
+        let items = match fs::read_dir(folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
+            items => items.map_err(|error| format!("{}: {error}", folder.display()))?,
+        };
+        let files = items.flatten().filter_map(|item| {
+            let bytes = item.metadata().map_or(0, |found| found.len());
+            Some((item.file_name().into_string().ok()?, bytes))
+        });
+        Ok(files.collect())
+    }
+
+    /// Starts a file. It replaces one of that name once it is finished.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn create(&self, name: &str, access: Access) -> Result<Box<dyn Target>, String> {
+        Ok(match self {
+            Location::Folder(folder) => {
+                let file = LocalFile::create(&folder.join(name), access);
+                Box::new(file.map_err(|error| error.to_string())?)
+            }
+            Location::Bucket(bucket, folder) => Box::new(bucket.write(folder, name)?),
+        })
+    }
+
+    /// Starts a backup under a unique name, and returns that name. Waits for the next second if necessary.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn start_backup(&self) -> Result<(String, Box<dyn Target>), String> {
+        for _ in 0..NAME_ATTEMPTS {
+            let name = name(clock::now_ms() / 1000);
+            match self.create(&name, Access::Owner) {
+                Err(reason) if reason != BUSY => {
+                    return Err(format!("{}: {reason}", self.path(&name).display()));
+                }
+                // A policy may allow writing without listing.
+                Ok(target) if !self.list().unwrap_or_default().contains_key(&name) => {
+                    return Ok((name, target));
+                }
+                _ => std::thread::sleep(Duration::from_millis(1000 - clock::now_ms() % 1000)),
+            }
+        }
+        Err(format!(
+            "{}: file name conflict with concurrent backups",
+            self.path("").display()
+        ))
+    }
+
+    /// Stores the RDB stream `from` as a backup.
+    ///
+    /// # Errors
+    /// A one-line message. An existing file of that name is left unchanged.
+    pub fn write(&self, name: &str, from: impl Read) -> Result<Copied, String> {
+        let target = self.create(name, Access::Owner);
+        let copied = target.and_then(|target| copy(from, target, &mut |_, _| {}));
+        copied.map_err(|reason| format!("{}: {reason}", self.path(name).display()))
+    }
+
+    /// Deletes all but the newest `count` backups up to `latest`, and older partial files. Backups with later dates and
+    /// unrelated files are ignored.
+    ///
+    /// # Errors
+    /// A file cannot be deleted.
+    fn retain_newest(&self, count: usize, latest: &str) -> Result<(), String> {
+        let mut backups = self.backups()?;
+        backups.retain(|name| name.as_str() <= latest);
+        let (expired, retained) = backups.split_at(backups.len().saturating_sub(count));
+        let is_left_over = |name: &&String| {
+            let final_name = name
+                .strip_suffix(PARTIAL)
+                .filter(|name| name.starts_with(NAME_PREFIX));
+            final_name.is_some_and(|final_name| {
+                retained
+                    .first()
+                    .is_some_and(|oldest| final_name < &oldest[..])
+            })
+        };
+        let files = self.list()?;
+        let left_over = files.keys().filter(is_left_over);
+        let mut expired = expired.iter().chain(left_over);
+        expired.try_for_each(|name| self.remove(name))
+    }
+
+    /// A missing file is not an error: another node that shares the location may have deleted it.
+    fn remove(&self, name: &str) -> Result<(), String> {
+        match self {
+            Location::Folder(folder) => match fs::remove_file(folder.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    Err(format!("{}: {error}", folder.join(name).display()))
+                }
+                _ => Ok(()),
+            },
+            Location::Bucket(bucket, folder) => bucket.remove(folder, name),
+        }
+    }
+}
+
+/// A Unix time in seconds as `20261224T161500Z`.
+fn date(seconds: u64) -> String {
+    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    // Years that begin in March, so that a leap day is the last.
+    let shifted = days + 719_468;
+    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
+    let year = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year + year / 4 - year / 100);
+    let month = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month + 2) / 5 + 1;
+    let (month, year) = match month {
+        0..10 => (month + 3, year + era * 400),
+        _ => (month - 9, year + era * 400 + 1),
+    };
+    let (hour, minute) = (second / 3600, second / 60 % 60);
+    format!(
+        "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{:02}Z",
+        second % 60
+    )
+}
+
+/// The inverse of [`date`].
+fn parse_date(text: &str) -> Option<u64> {
+    /// The start of the year 10000.
+    const END_S: u64 = 253_402_300_800;
+    // Dates sort as times do, so a binary search needs no second calendar.
+    let (mut low, mut high) = (0, END_S);
+    while low < high {
+        let middle = u64::midpoint(low, high);
+        match date(middle).as_str() < text {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    (date(low) == text).then_some(low)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_are_formatted_and_parsed() {
+        assert_eq!(date(0), "19700101T000000Z");
+        assert_eq!(date(951_782_400), "20000229T000000Z");
+        assert_eq!(date(1_798_129_542), "20261224T162542Z");
+        assert_eq!(date(1_767_225_599), "20251231T235959Z");
+        for seconds in [0, 951_782_400, 1_767_225_599] {
+            assert_eq!(parse_date(&date(seconds)), Some(seconds));
+        }
+        for text in ["", "20200101-000000", "20230229T000000Z", "zz"] {
+            assert_eq!(parse_date(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn backups_in_the_same_second_get_unique_names() {
+        let folder = tempfile::tempdir().unwrap();
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        let (first, mut finished) = location.start_backup().unwrap();
+        finished.finish().unwrap();
+        let (second, mut running) = location.start_backup().unwrap();
+        assert_eq!(location.create(&second, Access::Owner).err().unwrap(), BUSY);
+        let (third, mut last) = location.start_backup().unwrap();
+        running.finish().unwrap();
+        last.finish().unwrap();
+        assert_eq!(location.backups().unwrap(), [first, second, third]);
+    }
+
+    #[test]
+    fn retention_keeps_the_newest_backups_and_unrelated_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = [
+            "quorate-20200101T000000Z.rdb",
+            "quorate-20200101T000000Z.rdb.partial",
+            "quorate-20200102T000000Z.rdb",
+            "quorate-20200103T000000Z.rdb",
+            "quorate-20200103T000000Z.rdb.partial",
+            "other.rdb",
+            "quorate-before-upgrade.rdb",
+            "quorate-20200104T000000Z-copy.rdb",
+        ];
+        for name in names {
+            fs::write(folder.path().join(name), "").unwrap();
+        }
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        location.retain_newest(2, names[3]).unwrap();
+        location.retain_newest(1, names[2]).unwrap();
+        let left = names.map(|name| folder.path().join(name).exists());
+        assert_eq!(left, [false, false, true, true, true, true, true, true]);
+        assert_eq!(location.backups().unwrap(), names[2..4]);
+    }
+
+    #[test]
+    fn retention_ignores_future_dated_backups() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = [10, 20, 30, 1_000_000, 2_000_000].map(name);
+        for name in &names {
+            fs::write(folder.path().join(name), "").unwrap();
+        }
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap();
+        location.retain_newest(2, &names[2]).unwrap();
+        assert_eq!(location.backups().unwrap(), names[1..]);
+    }
+
+    #[test]
+    fn credentials_in_a_url_are_refused_and_not_quoted() {
+        for url in [
+            "s3://KEY:s3cret@bucket",
+            "s3://KEY:s3cret/s3cret@bucket/a",
+            "s3://bucket/a?region=b&secretKey=s3cret/c",
+            "https://s3cret@host/bucket/",
+            "https://host/bucket/a?X-Amz-Signature=s3cret",
+        ] {
+            for reason in [Location::parse(url).err(), Location::of_file(url).err()] {
+                assert!(reason.unwrap().starts_with("credentials in a URL"), "{url}");
+            }
+        }
+        for path in [
+            "s3://tenant:bucket/a",
+            "s3://bucket/a@b?c=d",
+            "/a:b@c?key=d",
+        ] {
+            assert_eq!(reject_credentials(path), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_path_splits_into_location_and_file_name() {
+        for (path, folder, name) in [
+            ("a.rdb", ".", "a.rdb"),
+            ("/a.rdb", "/", "a.rdb"),
+            ("x/y/a.rdb", "x/y", "a.rdb"),
+        ] {
+            let (location, found) = Location::of_file(path).unwrap();
+            assert!(matches!(location, Location::Folder(at) if at == Path::new(folder)));
+            assert_eq!(found, name);
+        }
+        assert!(Location::of_file("x/").is_err() && Location::of_file("s3://bucket").is_err());
+    }
+}

@@ -1,0 +1,120 @@
+//! Sends the requests of `object_store` with `reqwest`, which follows `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
+//! `NO_PROXY`.
+//!
+//! `object_store` has such an adapter too, but it compiles an HTTP/2 stack and needs a process-wide TLS provider, which
+//! is the embedding application's to choose.
+
+use std::error::Error;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http_body_util::BodyExt;
+use hyper::Uri;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use reqwest::{Body, Client};
+use rustls::ClientConfig;
+
+use crate::net::http_client;
+use crate::net::tls;
+
+/// How long a request may take until its response begins. A whole part is uploaded in that time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The variable that names a CA bundle, as in the AWS tools.
+const CA_BUNDLE_VAR: &str = "AWS_CA_BUNDLE";
+
+/// Opens a connection for each request: the runtime runs only during a call, so it would not notice that an idle one
+/// was closed.
+#[derive(Debug, Clone)]
+pub struct Transport {
+    /// An error here concerns HTTPS requests only.
+    tls: Result<Arc<ClientConfig>, String>,
+}
+
+impl Transport {
+    /// Loads the trusted CA certificates. Blocks.
+    pub fn from_env() -> Transport {
+        let ca_bundle = std::env::var_os(CA_BUNDLE_VAR);
+        Transport {
+            tls: tls::client(ca_bundle.as_deref().map(Path::new), None, None),
+        }
+    }
+
+    fn client(&self, uri: &Uri) -> Result<Client, Box<dyn Error + Send + Sync>> {
+        let tls = match &self.tls {
+            Ok(tls) => tls.clone(),
+            Err(reason) if uri.scheme_str() == Some("https") => return Err(reason.clone().into()),
+            Err(_) => tls::client_without_roots()?,
+        };
+        let mut builder = http_client::builder(&tls);
+        if uri.host().is_some_and(is_instance_local) {
+            builder = builder.no_proxy();
+        }
+        Ok(builder.build()?)
+    }
+}
+
+/// Whether `host` is a link-local credentials endpoint. Through a proxy it would return the proxy's credentials.
+fn is_instance_local(host: &str) -> bool {
+    let is_ec2 = |address: Ipv6Addr| address.segments()[..2] == [0xfd00, 0xec2];
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(address)) => address.is_link_local(),
+        Ok(IpAddr::V6(address)) => address.is_unicast_link_local() || is_ec2(address),
+        Err(_) => false,
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let client = self.client(request.uri());
+        let client =
+            client.map_err(|reason| HttpError::new_boxed(HttpErrorKind::Unknown, reason))?;
+        let request = request.map(Body::wrap).try_into().map_err(to_http_error)?;
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.execute(request)).await;
+        let response =
+            response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
+        let response = hyper::Response::<Body>::from(response.map_err(to_http_error)?);
+        Ok(response.map(|body| HttpResponseBody::new(body.map_err(to_http_error))))
+    }
+}
+
+/// Classifies an error for retries.
+fn to_http_error(error: reqwest::Error) -> HttpError {
+    let kind = if error.is_builder() {
+        HttpErrorKind::Unknown
+    } else if error.is_connect() {
+        HttpErrorKind::Connect
+    } else {
+        HttpErrorKind::Interrupted
+    };
+    HttpError::new_boxed(kind, http_client::describe(error).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_instance_local_hosts_bypass_the_proxy() {
+        for host in ["169.254.0.1", "[fe80::1]", "[fd00:ec2::1]"] {
+            assert!(is_instance_local(host), "{host}");
+        }
+        for host in ["127.0.0.1", "10.0.0.1", "[fd00::1]", "storage.example"] {
+            assert!(!is_instance_local(host), "{host}");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The checkpoint database: the storage engine's files with the manifest and the images.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fjall::compaction::Leveled;
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+
+use crate::base::error::Fatal;
+use crate::base::limits::CHECKPOINT_LAYERS_MAX;
+use crate::base::sync::Mutex;
+use crate::storage::lsm::{self, fatal, io_error, reopen_error};
+
+use super::meta::{CheckpointMeta, Layer, Origin, image_name};
+use super::migration::migrate;
+use super::run_writer::WrittenRuns;
+
+pub(super) const MANIFEST: &str = "manifest";
+pub(super) const NEWEST: &str = "newest";
+
+/// The dummy row that [`advance_seqno`] writes.
+const SEQNO_KEY: &str = "outrun";
+
+/// Exceeds the sequence numbers used by creating one keyspace and deleting all of a checkpoint's, at two each.
+const SEQNO_WRITES: usize = 64;
+
+const _: () = assert!(2 * (CHECKPOINT_LAYERS_MAX + 3) < SEQNO_WRITES);
+
+/// The cache and journals are small, since only the manifest uses them.
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
+const JOURNAL_BYTES: u64 = 64 * 1024 * 1024;
+
+/// With one worker, unsynced writes starve journal rotation, and the journals grow to gigabytes.
+const WORKER_THREADS: usize = 2;
+
+/// Written by the checkpoint thread, read by loads.
+pub(super) struct CheckpointDb {
+    dir: PathBuf,
+    /// Never held across a blocking call.
+    newest: Mutex<Option<Newest>>,
+    /// `None` after a failure, until the next use reopens it.
+    database: Mutex<Option<Database>>,
+}
+
+struct Newest {
+    meta: CheckpointMeta,
+    /// The open keyspace of each layer. `None` while the database is closed after a failure.
+    images: Option<Vec<Keyspace>>,
+}
+
+impl CheckpointDb {
+    /// Opens the directory and deletes the images that the manifest does not reference.
+    pub fn open(dir: &Path) -> Result<CheckpointDb, Fatal> {
+        let checkpoint_db = CheckpointDb {
+            dir: dir.to_path_buf(),
+            newest: Mutex::default(),
+            database: Mutex::default(),
+        };
+        checkpoint_db.database()?;
+        checkpoint_db
+            .sweep()
+            .map_err(|error| Fatal::io("removing an unfinished checkpoint in", dir, error))?;
+        Ok(checkpoint_db)
+    }
+
+    pub fn newest(&self) -> Option<CheckpointMeta> {
+        Some(self.newest.lock().as_ref()?.meta.clone())
+    }
+
+    /// Returns the newest checkpoint and its images, which stay readable while held. `None` if there is no checkpoint
+    /// or a failure has closed the database.
+    pub fn pinned(&self) -> Option<(CheckpointMeta, Vec<Keyspace>)> {
+        let newest = self.newest.lock();
+        let newest = newest.as_ref()?;
+        Some((newest.meta.clone(), newest.images.clone()?))
+    }
+
+    /// Like [`CheckpointDb::pinned`], but reopens the database if a failure closed it. Blocks.
+    pub fn images(&self) -> Result<Option<(CheckpointMeta, Vec<Keyspace>)>, Fatal> {
+        self.database()?;
+        Ok(self.pinned())
+    }
+
+    /// Returns the database, reopening it after a failure. The manifest is then reread, since a write reported as
+    /// failed may have succeeded. Blocks.
+    fn database(&self) -> Result<Database, Fatal> {
+        let mut guard = self.database.lock();
+        if let Some(database) = &*guard {
+            return Ok(database.clone());
+        }
+        let database = open_database(&self.dir)?;
+        lsm::guarded(&self.dir, || migrate(&self.dir, &database))?;
+        let newest = lsm::guarded(&self.dir, || read_manifest(&self.dir, &database))?;
+        advance_seqno(&database).map_err(|error| Fatal::io("writing to", &self.dir, error))?;
+        *self.newest.lock() = newest;
+        Ok(guard.insert(database).clone())
+    }
+
+    /// Closes a database that may be poisoned.
+    pub fn discard(&self) {
+        if let Some(newest) = &mut *self.newest.lock() {
+            newest.images = None;
+        }
+        *self.database.lock() = None;
+    }
+
+    /// Creates an empty image for a checkpoint's rows. Blocks.
+    pub fn create_image(&self, generation: u64) -> io::Result<(Database, Keyspace)> {
+        let database = self.database().map_err(reopen_error)?;
+        advance_seqno(&database)?;
+        let image = database
+            .keyspace(&image_name(generation), image_options)
+            .map_err(io_error)?;
+        Ok((database, image))
+    }
+
+    /// Records a complete image in the manifest, making it the newest. An incremental layer extends the previous
+    /// checkpoint, which must be at log index `since`. Blocks.
+    pub fn publish(
+        &self,
+        (database, image): (&Database, &Keyspace),
+        (origin, received): (Origin, bool),
+        since: Option<u64>,
+        runs_written: WrittenRuns,
+    ) -> io::Result<CheckpointMeta> {
+        let (mut layers, mut images) = (Vec::new(), Vec::new());
+        if !runs_written.layer.inherited.is_empty() {
+            let previous = self.pinned();
+            let previous = previous.filter(|(meta, _)| Some(meta.origin.index) == since);
+            let Some((meta, pinned)) = previous else {
+                let reason = "the base of this incremental checkpoint has changed: this is a bug";
+                return Err(io::Error::other(reason));
+            };
+            (layers, images) = (meta.layers, pinned);
+        }
+        let generation = runs_written.layer.generation;
+        layers.push(runs_written.layer);
+        images.push(image.clone());
+        let meta = CheckpointMeta {
+            origin,
+            generation,
+            entries: runs_written.entries,
+            received,
+            layers,
+        };
+        let manifest = database
+            .keyspace(MANIFEST, KeyspaceCreateOptions::default)
+            .map_err(io_error)?;
+        manifest.insert(NEWEST, meta.to_bytes()).map_err(io_error)?;
+        flush(database, &manifest)?;
+        *self.newest.lock() = Some(Newest {
+            meta: meta.clone(),
+            images: Some(images),
+        });
+        Ok(meta)
+    }
+
+    /// Repeats a failed [`CheckpointDb::publish`] of a received image, on a reopened database. Blocks.
+    pub fn republish(
+        &self,
+        origin: Origin,
+        runs_written: WrittenRuns,
+    ) -> io::Result<CheckpointMeta> {
+        self.discard();
+        let database = self.database().map_err(reopen_error)?;
+        let name = runs_written.layer.image_name();
+        if !database.keyspace_exists(&name) {
+            return Err(io::Error::other(format!("{name} is missing")));
+        }
+        let image = database.keyspace(&name, image_options).map_err(io_error)?;
+        self.publish((&database, &image), (origin, true), None, runs_written)
+    }
+
+    /// Whether a failure has closed the database.
+    pub fn is_closed(&self) -> bool {
+        self.database.lock().is_none()
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Converts a storage engine read error into a startup error.
+    pub fn fatal(&self, error: fjall::Error) -> Fatal {
+        fatal(&self.dir, error)
+    }
+
+    /// Removes every image that the manifest does not reference. Blocks.
+    pub fn sweep(&self) -> io::Result<()> {
+        let database = self.database().map_err(reopen_error)?;
+        let layers = self.newest().map_or(Vec::new(), |meta| meta.layers);
+        let live: Vec<String> = layers.iter().map(Layer::image_name).collect();
+        for name in database.list_keyspace_names() {
+            if *name == *MANIFEST || live.iter().any(|live| **live == *name) {
+                continue;
+            }
+            let image = database.keyspace(&name, image_options).map_err(io_error)?;
+            database.delete_keyspace(image).map_err(io_error)?;
+        }
+        Ok(())
+    }
+}
+
+/// Rows are read rarely and only in order, so filters and compaction are disabled.
+pub(super) fn image_options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .expect_point_read_hits(true)
+        .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(u8::MAX)))
+}
+
+/// Raises the storage engine's sequence numbers, durably, above those of every keyspace that was
+/// created or removed so far.
+///
+/// fjall 3.1.13 stores its list of keyspaces in rows with sequence numbers, but recovers its counter from the user
+/// keyspaces alone. A deletion after the last write to a surviving keyspace is then ahead of the counter. The next
+/// keyspace would reuse the deleted one's id, be shadowed by its tombstone, and vanish on the next open.
+pub(super) fn advance_seqno(database: &Database) -> io::Result<()> {
+    let manifest = database
+        .keyspace(MANIFEST, KeyspaceCreateOptions::default)
+        .map_err(io_error)?;
+    for _ in 0..SEQNO_WRITES {
+        manifest.insert(SEQNO_KEY, []).map_err(io_error)?;
+    }
+    database.persist(PersistMode::SyncAll).map_err(io_error)
+}
+
+/// Syncs, then flushes the journal into tables, because a corrupt journal silently loses its tail at startup.
+pub(super) fn flush(database: &Database, keyspace: &Keyspace) -> io::Result<()> {
+    lsm::flush(database, keyspace).map_err(io_error)
+}
+
+fn open_database(dir: &Path) -> Result<Database, Fatal> {
+    lsm::open(dir, |builder| {
+        builder
+            .worker_threads(WORKER_THREADS)
+            .cache_size(CACHE_BYTES)
+            .max_journaling_size(JOURNAL_BYTES)
+            .max_cached_files(Some(crate::rt::descriptor_budget().cached_files()))
+    })
+}
+
+fn read_manifest(dir: &Path, database: &Database) -> Result<Option<Newest>, Fatal> {
+    let corrupt = |what: String| Fatal::Corrupt {
+        what: format!("checkpoint {}: {what}", dir.display()),
+    };
+    if !database.keyspace_exists(MANIFEST) {
+        return Ok(None);
+    }
+    let manifest = database
+        .keyspace(MANIFEST, KeyspaceCreateOptions::default)
+        .map_err(|error| fatal(dir, error))?;
+    let Some(row) = manifest.get(NEWEST).map_err(|error| fatal(dir, error))? else {
+        return Ok(None);
+    };
+    let meta = CheckpointMeta::from_bytes(&row)
+        .map_err(|reason| corrupt(format!("row {NEWEST} of {MANIFEST}: {}", reason.0)))?;
+    let open = |layer: &Layer| {
+        let name = layer.image_name();
+        if !database.keyspace_exists(&name) {
+            return Err(corrupt(format!("{name} is missing")));
+        }
+        database
+            .keyspace(&name, image_options)
+            .map_err(|error| fatal(dir, error))
+    };
+    Ok(Some(Newest {
+        images: Some(meta.layers.iter().map(open).collect::<Result<_, _>>()?),
+        meta,
+    }))
+}

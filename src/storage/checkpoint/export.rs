@@ -1,0 +1,212 @@
+//! Streams a checkpoint to a follower as frames (`frame.rs`). A dedicated thread reads them, and any executor can poll
+//! the stream.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Condvar};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use futures::Stream;
+
+use crate::base::error::Fatal;
+use crate::base::limits::CHECKPOINT_EXPORT_PIECES;
+use crate::base::sync::{Mutex, unpoisoned};
+use crate::rt::WakeRegistration;
+
+use super::database::CheckpointDb;
+use super::frame::FrameEncoder;
+use super::load::read;
+use super::meta::CheckpointMeta;
+use super::store::Store;
+
+/// A stream of one checkpoint's frames. The checkpoint stays pinned even when newer ones are written. Reading starts at
+/// the first poll. The stream ends with an error, or with an end frame if the checkpoint is intact.
+pub struct Export {
+    /// The checkpoint to read. Taken by the first poll.
+    start: Option<PinnedCheckpoint>,
+    pipe: Arc<Pipe>,
+    crossing: WakeRegistration,
+}
+
+struct PinnedCheckpoint {
+    checkpoint_db: Arc<CheckpointDb>,
+    meta: CheckpointMeta,
+    images: Vec<fjall::Keyspace>,
+}
+
+#[derive(Default)]
+struct Pipe {
+    state: Mutex<State>,
+    not_full: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    frames: VecDeque<Vec<u8>>,
+    /// The reader thread's result, once it has finished.
+    end: Option<io::Result<()>>,
+    /// The consumer has dropped the stream.
+    dropped: bool,
+    waker: Option<Waker>,
+}
+
+impl Store {
+    /// Returns the newest checkpoint and a stream of its content, without blocking. `None` if there is no checkpoint,
+    /// or if the storage engine failed and has not been reopened.
+    pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
+        let (meta, images) = self.checkpoint_db().pinned()?;
+        let start = PinnedCheckpoint {
+            checkpoint_db: self.checkpoint_db().clone(),
+            meta: meta.clone(),
+            images,
+        };
+        let export = Export {
+            start: Some(start),
+            pipe: Arc::default(),
+            crossing: WakeRegistration::default(),
+        };
+        Some((meta, export))
+    }
+}
+
+/// A pinned checkpoint, to be read on a thread that may block.
+pub struct CheckpointScan(PinnedCheckpoint);
+
+impl Store {
+    /// The newest checkpoint's content. Does not block. `None` as for [`Store::export`].
+    pub fn scan(&self) -> Option<CheckpointScan> {
+        let (meta, images) = self.checkpoint_db().pinned()?;
+        Some(CheckpointScan(PinnedCheckpoint {
+            checkpoint_db: self.checkpoint_db().clone(),
+            meta,
+            images,
+        }))
+    }
+}
+
+impl CheckpointScan {
+    /// The checkpoint's log index.
+    pub fn index(&self) -> u64 {
+        self.0.meta.origin.index
+    }
+
+    /// Calls `sink` with each chunk in order. Blocks until all are read.
+    ///
+    /// # Errors
+    /// As [`Store::load`], the sink's own included.
+    pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
+        let PinnedCheckpoint {
+            checkpoint_db,
+            meta,
+            images,
+        } = self.0;
+        // A single thread reads, so the lock is uncontended.
+        let sink = Mutex::new(sink);
+        let take = |_| {
+            |chunk: Vec<u8>| {
+                let mut sink = sink.lock();
+                sink(chunk)
+            }
+        };
+        read(&checkpoint_db, &meta, &images, 1, take, |_, _| {})
+    }
+}
+
+impl Stream for Export {
+    type Item = io::Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        if let Some(checkpoint) = this.start.take()
+            && let Err(error) = checkpoint.spawn(this.pipe.clone())
+        {
+            this.pipe.close(Err(error));
+        }
+        let mut state = this.pipe.state.lock();
+        if let Some(frame) = state.frames.pop_front() {
+            this.pipe.not_full.notify_one();
+            return Poll::Ready(Some(Ok(frame.into())));
+        }
+        match &mut state.end {
+            Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
+            None => {
+                state.waker = Some(this.crossing.waker(context));
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.pipe.state.lock().dropped = true;
+        self.pipe.not_full.notify_one();
+        if let Some(checkpoint) = self.start.take() {
+            // Dropping the last reference to a superseded image deletes its files, which must not block an executor.
+            let _ = std::thread::Builder::new().spawn(move || drop(checkpoint));
+        }
+    }
+}
+
+impl PinnedCheckpoint {
+    fn spawn(self, pipe: Arc<Pipe>) -> io::Result<()> {
+        let read = move || pipe.close(self.read(&pipe).map_err(io::Error::other));
+        std::thread::Builder::new()
+            .name("checkpoint-export".into())
+            .spawn(read)
+            .map(drop)
+    }
+
+    fn read(&self, pipe: &Pipe) -> Result<(), Fatal> {
+        // A single thread reads, so the lock is uncontended.
+        let encoder = Mutex::<FrameEncoder>::default();
+        let lock_encoder = || encoder.lock();
+        pipe.put(lock_encoder().head())?;
+        let sink = |_| {
+            |chunk: Vec<u8>| -> Result<(), Fatal> {
+                let mut encoder = lock_encoder();
+                let mut frames = encoder.chunk(&chunk).map_err(|reason| Fatal::Corrupt {
+                    what: format!("invalid checkpoint chunk: {}", reason.0),
+                })?;
+                frames.try_for_each(|frame| pipe.put(frame))
+            }
+        };
+        read(
+            &self.checkpoint_db,
+            &self.meta,
+            &self.images,
+            1,
+            sink,
+            |_, _| {},
+        )?;
+        pipe.put(lock_encoder().end())
+    }
+}
+
+impl Pipe {
+    /// Queues a frame, blocking while the pipe is full.
+    fn put(&self, frame: Vec<u8>) -> Result<(), Fatal> {
+        let mut state = self.state.lock();
+        while state.frames.len() >= CHECKPOINT_EXPORT_PIECES && !state.dropped {
+            state = unpoisoned(self.not_full.wait(state));
+        }
+        if state.dropped {
+            return Err(Fatal::Setup("the checkpoint's reader has closed".into()));
+        }
+        state.frames.push_back(frame);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+        Ok(())
+    }
+
+    fn close(&self, result: io::Result<()>) {
+        let mut state = self.state.lock();
+        state.end = Some(result);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+    }
+}

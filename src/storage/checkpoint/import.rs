@@ -1,0 +1,117 @@
+//! Receives another node's checkpoint: verifies its frames and writes them as a local image.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::stream::{Stream, StreamExt};
+
+use crate::data::value::{Digest, ImageError};
+
+use super::frame::{Decoded, FrameDecoder};
+use super::meta::{CheckpointMeta, Origin};
+use super::queue::PutError;
+use super::store::Store;
+use super::writer::{ChunkSink, Writer};
+
+/// An incoming checkpoint. Dropping it without [`Import::finish`] aborts it and keeps the previous checkpoint.
+///
+/// Memory use is bounded by the queue, as for a local checkpoint, plus one chunk, which can be as large as the largest
+/// entry.
+pub struct Import {
+    writer: Writer,
+    sink: ChunkSink,
+    decoder: FrameDecoder,
+    /// The sender's digest, once the end frame has arrived.
+    expected_digest: Option<Digest>,
+    sealed: bool,
+}
+
+impl Store {
+    /// Starts receiving another node's checkpoint at `origin`. Does not block.
+    ///
+    /// # Errors
+    /// `WouldBlock` while another checkpoint is being written or cleaned up.
+    pub fn import(&self, origin: Origin) -> io::Result<Import> {
+        let writer = self.start_with(origin, true)?;
+        Ok(Import {
+            sink: writer.sink(),
+            writer,
+            decoder: FrameDecoder::default(),
+            expected_digest: None,
+            sealed: false,
+        })
+    }
+}
+
+impl Import {
+    /// Receives all frames, makes the rows durable and verifies them against the sender's digest. Does not publish the
+    /// checkpoint.
+    ///
+    /// # Errors
+    /// A frame is corrupt or missing, or a write fails. The import cannot be finished.
+    pub async fn receive_all(
+        &mut self,
+        mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
+    ) -> io::Result<()> {
+        while self.expected_digest.is_none() {
+            let Some(frame) = frames.next().await else {
+                let reason = "the incoming checkpoint is truncated";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason));
+            };
+            self.receive(&frame?).await?;
+        }
+        self.seal().await
+    }
+
+    /// Receives the next frame, waiting for queue capacity. If cancelled, the frame is not consumed.
+    ///
+    /// # Errors
+    /// The frame is corrupt or out of sequence, or a write fails.
+    pub async fn receive(&mut self, frame: &Bytes) -> io::Result<()> {
+        // This is the only producer, so the capacity is still available after the wait.
+        self.sink
+            .wait_for_capacity(self.decoder.bytes() + frame.len())
+            .await;
+        let number = self.decoder.frames();
+        let decoded = self.decoder.decode(frame);
+        match decoded.map_err(|error| bad_frame(number, &error))? {
+            Decoded::End(digest) => self.expected_digest = Some(digest),
+            Decoded::Head | Decoded::Part => {}
+            Decoded::Chunk(chunk) => self.sink.try_put(chunk).map_err(|refused| match refused {
+                PutError::Failed(error) => error,
+                PutError::Full(_) => {
+                    io::Error::other("another producer filled the checkpoint queue: this is a bug")
+                }
+            })?,
+        }
+        Ok(())
+    }
+
+    async fn seal(&mut self) -> io::Result<()> {
+        if self.sealed {
+            return Ok(());
+        }
+        if let Some(digest) = self.expected_digest {
+            self.writer.seal(digest).await?;
+            self.sealed = true;
+        }
+        Ok(())
+    }
+
+    /// Replaces the previous checkpoint with one manifest write, which is durable when this resolves. If cancelled,
+    /// either the old or the new checkpoint remains, intact.
+    ///
+    /// # Errors
+    /// Frames are missing; the previous checkpoint remains. A failed write is retried until the store is dropped.
+    pub async fn finish(self) -> io::Result<CheckpointMeta> {
+        if !self.sealed {
+            return Err(io::Error::other("the incoming checkpoint is incomplete"));
+        }
+        self.writer.finish().await
+    }
+}
+
+fn bad_frame(number: u64, error: &ImageError) -> io::Error {
+    let message = format!("piece {number} of the incoming checkpoint: {}", error.0);
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}

@@ -1,0 +1,195 @@
+//! Tests of incremental checkpoints against an in-memory model.
+
+use crate::base::limits::{CHECKPOINT_LAYERS_MAX, DATABASES};
+use crate::base::sync::block_on;
+use crate::rt::test_rng::TestRng;
+
+use super::row::{META_SLOT, REMOVED_SLOT};
+use super::tests::{
+    Model, Previous, check_crash_points, expect_corrupt, feed, images, load, model, row_of,
+    start_checkpoint, tamper, write,
+};
+use super::*;
+
+const ALL_DATABASES: u16 = u16::MAX >> (16 - DATABASES);
+
+/// Changes, removes and adds a few keys, both small and multi-row ones.
+fn change(model: &mut Model, rng: &mut TestRng) {
+    let values: Vec<_> = model.values().cloned().collect();
+    let keys: Vec<_> = model.keys().cloned().collect();
+    for number in 0..30 {
+        let key = keys[rng.below(keys.len())].clone();
+        // The last ones are the large ones: they shrink, grow and vanish more often than others.
+        let large = keys[keys.len() - 1 - rng.below(9)].clone();
+        let value = values[rng.below(values.len())].clone();
+        let large_value = values[values.len() - 1 - rng.below(9)].clone();
+        match number % 6 {
+            0 => drop(model.remove(&key)),
+            1 => drop(model.insert((key.0, [&key.1[..], b"+"].concat()), value)),
+            2 if rng.below(3) == 0 => drop(model.remove(&large)),
+            3 if rng.below(3) == 0 => drop(model.insert(large, value)),
+            4 if rng.below(5) == 0 => drop(model.insert(key, large_value)),
+            _ => drop(model.insert(key, value)),
+        }
+    }
+}
+
+/// Writes an incremental checkpoint if the store allows one, otherwise a full one.
+fn write_changes(
+    store: &Store,
+    index: u64,
+    (before, now): (&Model, &Model),
+    databases: u16,
+    shards: usize,
+) -> CheckpointMeta {
+    let writer = start_checkpoint(store, index);
+    let before = writer.sink().since().map(|_| Previous {
+        model: before,
+        databases,
+    });
+    feed(&writer, now, before, shards);
+    block_on(writer.finish()).unwrap()
+}
+
+#[test]
+fn incremental_checkpoints_match_the_model() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(dir.path()).unwrap();
+    let mut rng = TestRng(7);
+    let mut now = model(1, 3000);
+    let mut newest = write(&store, 1, &now, 3);
+    let (mut layers, mut bases) = (0, 0);
+    for index in 2..30 {
+        let before = now.clone();
+        change(&mut now, &mut rng);
+        if rng.below(4) == 0 {
+            // An aborted checkpoint must leave no trace.
+            let writer = start_checkpoint(&store, index);
+            feed(&writer, &model(index, 100), None, 2);
+            drop(writer);
+            block_on(store.idle());
+        }
+        // Sometimes a database is flushed, or its changes are not tracked.
+        let databases = match rng.below(4) {
+            0 => {
+                now.retain(|(db, _), _| *db != 1);
+                now.insert(
+                    (1, b"new".to_vec()),
+                    before.values().next().unwrap().clone(),
+                );
+                ALL_DATABASES & !2
+            }
+            _ => ALL_DATABASES,
+        };
+        let shards = 1 + rng.below(4);
+        let meta = write_changes(&store, index, (&before, &now), databases, shards);
+        match newest.allows_layer() {
+            true => layers += 1,
+            false => bases += 1,
+        }
+        assert_eq!(
+            meta.layers.len(),
+            if newest.allows_layer() {
+                newest.layers.len() + 1
+            } else {
+                1
+            }
+        );
+        newest = meta;
+        if rng.below(3) == 0 {
+            drop(store);
+            store = Store::open(dir.path()).unwrap();
+        }
+        let (loaded, all) = load(&store, 1 + rng.below(5)).unwrap().unwrap();
+        assert!(all == now, "checkpoint {index}");
+        assert_eq!(loaded, newest);
+    }
+    assert!(layers > 5 && bases > 1, "{layers} layers, {bases} bases");
+    drop(store);
+    assert_eq!(images(dir.path()).len(), newest.layers.len());
+}
+
+/// A few changed keys cost a few rows, and the number of layers is bounded.
+#[test]
+fn layer_size_is_proportional_to_the_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let mut now = model(1, 3000);
+    let base = write(&store, 1, &now, 1);
+    for number in 0..CHECKPOINT_LAYERS_MAX as u64 + 1 {
+        let before = now.clone();
+        let value = now[&(1, b"key:1".to_vec())].clone();
+        now.insert((0, format!("key:{number}").into_bytes()), value);
+        let meta = write_changes(&store, 2 + number, (&before, &now), ALL_DATABASES, 1);
+        let layer = meta.layers.last().unwrap();
+        if number < CHECKPOINT_LAYERS_MAX as u64 {
+            assert!(layer.bytes < base.bytes() / 1000, "{} bytes", layer.bytes);
+        } else {
+            assert_eq!(meta.layers.len(), 1);
+        }
+    }
+    assert!(load(&store, 2).unwrap().unwrap().1 == now);
+}
+
+#[test]
+fn a_crash_never_mixes_two_checkpoints() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let mut rng = TestRng(3);
+    let mut now = model(1, 1000);
+    write(&store, 1, &now, 2);
+    // Two layers, then a base that replaces everything.
+    for (index, is_full) in [(2, false), (3, false), (4, true)] {
+        let before = now.clone();
+        change(&mut now, &mut rng);
+        let writer = start_checkpoint(&store, index);
+        let previous = Previous {
+            model: &before,
+            databases: ALL_DATABASES,
+        };
+        assert!(writer.sink().since().is_some());
+        feed(&writer, &now, Some(previous).filter(|_| !is_full), 2);
+        check_crash_points((dir.path(), &store), writer, (&before, &now));
+        let layers = store.newest().unwrap().layers.len() as u64;
+        assert_eq!(layers, if is_full { 1 } else { index });
+    }
+}
+
+#[test]
+fn a_missing_row_in_any_layer_is_detected() {
+    let original = tempfile::tempdir().unwrap();
+    {
+        let store = Store::open(original.path()).unwrap();
+        let before = model(1, 300);
+        write(&store, 1, &before, 1);
+        let mut now = before.clone();
+        now.remove(&(0, b"key:8".to_vec()));
+        now.insert(
+            (0, b"key:10".to_vec()),
+            before[&(1, b"key:11".to_vec())].clone(),
+        );
+        write_changes(&store, 2, (&before, &now), ALL_DATABASES, 1);
+        assert!(load(&store, 2).unwrap().unwrap().1 == now);
+    }
+    let is_removed = |row: &[u8]| row.starts_with(&REMOVED_SLOT.to_be_bytes());
+    for (image, key, removal) in [
+        // A superseded row, the row that supersedes it, and a removal row.
+        ("image-1", &b"key:10"[..], false),
+        ("image-2", b"key:10", false),
+        ("image-2", b"key:8", true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        super::tests::copy(original.path(), dir.path());
+        tamper(dir.path(), image, |rows| {
+            let (row, _) = row_of(rows, key);
+            assert_eq!(is_removed(&row), removal);
+            rows.remove(row).unwrap();
+        });
+        let message = expect_corrupt(dir.path());
+        assert!(
+            message.contains("rows with checksum") && message.contains(image),
+            "{message}"
+        );
+    }
+    const { assert!(META_SLOT < REMOVED_SLOT) };
+}

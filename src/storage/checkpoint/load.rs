@@ -1,0 +1,306 @@
+//! Loads a checkpoint, reading each shard's slots in parallel.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use fjall::Keyspace;
+
+use crate::base::error::Fatal;
+use crate::base::limits::CHECKPOINT_READ_BYTES;
+use crate::base::slot::{shard_of, slots_of};
+use crate::data::value::ImageError;
+use crate::data::value::chunk::{Record, start_chunk};
+use crate::storage::lsm;
+
+use super::database::CheckpointDb;
+use super::merge::{Merge, MinLayers, RowError, RowErrorKind};
+use super::meta::{CheckpointMeta, image_name};
+use super::row::{LayerChecksum, META_SLOT, RowReader};
+use super::store::Store;
+
+/// The number of entries between calls of `progress`.
+const PROGRESS_ENTRIES: u64 = 65_536;
+
+/// Whether a shard gets its entries before or after the metadata records, which hold each database's entry count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    EntriesFirst,
+    CountsFirst,
+}
+
+/// State shared by the threads of a load.
+struct Load<'l> {
+    checkpoint_db: &'l CheckpointDb,
+    meta: &'l CheckpointMeta,
+    /// One per layer.
+    images: &'l [Keyspace],
+    min_layers: MinLayers,
+    shards: usize,
+    order: Order,
+    next_shard: AtomicUsize,
+    entries: AtomicU64,
+    /// Set when a thread fails, so that the others stop.
+    failed: AtomicBool,
+    progress: &'l (dyn Fn(u64, u64) + Sync),
+}
+
+impl Store {
+    /// Loads the newest checkpoint for a node with `shards` shards. Returns `None` if there is none.
+    ///
+    /// `sink(shard)` creates the consumer of that shard's chunks. Each entry is delivered once, after the metadata
+    /// records. Consumers run on the loader threads and may block to apply back-pressure. Any of these threads may call
+    /// `progress(loaded, total)` with entry counts. Blocks until the load ends.
+    ///
+    /// # Errors
+    /// `Corrupt`, naming the row, if verification fails; earlier chunks have already been delivered. An error from a
+    /// sink also ends the load.
+    pub fn load<S>(
+        &self,
+        shards: usize,
+        sink: impl Fn(usize) -> S + Sync,
+        progress: impl Fn(u64, u64) + Sync,
+    ) -> Result<Option<CheckpointMeta>, Fatal>
+    where
+        S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+    {
+        let Some((meta, images)) = self.checkpoint_db().images()? else {
+            return Ok(None);
+        };
+        let to = (shards, Order::CountsFirst);
+        read_in_order(self.checkpoint_db(), &meta, &images, to, sink, progress)?;
+        Ok(Some(meta))
+    }
+}
+
+/// Reads and verifies a checkpoint. See [`Store::load`].
+pub(super) fn read<S>(
+    checkpoint_db: &CheckpointDb,
+    meta: &CheckpointMeta,
+    images: &[Keyspace],
+    shards: usize,
+    sink: impl Fn(usize) -> S + Sync,
+    progress: impl Fn(u64, u64) + Sync,
+) -> Result<(), Fatal>
+where
+    S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+{
+    read_in_order(
+        checkpoint_db,
+        meta,
+        images,
+        (shards, Order::EntriesFirst),
+        sink,
+        progress,
+    )
+}
+
+fn read_in_order<S>(
+    checkpoint_db: &CheckpointDb,
+    meta: &CheckpointMeta,
+    images: &[Keyspace],
+    (shards, order): (usize, Order),
+    sink: impl Fn(usize) -> S + Sync,
+    progress: impl Fn(u64, u64) + Sync,
+) -> Result<(), Fatal>
+where
+    S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+{
+    let load = Load {
+        checkpoint_db,
+        meta,
+        images,
+        min_layers: MinLayers::new(&meta.layers),
+        shards,
+        order,
+        next_shard: AtomicUsize::new(0),
+        entries: AtomicU64::new(0),
+        failed: AtomicBool::new(false),
+        progress: &progress,
+    };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let results: Vec<Result<Vec<LayerChecksum>, Fatal>> = std::thread::scope(|scope| {
+        let (load, sink) = (&load, &sink);
+        let handles: Vec<_> = (0..threads.min(shards))
+            .map(|_| scope.spawn(move || lsm::guarded(checkpoint_db.dir(), || load.run(sink))))
+            .collect();
+        let joined = handles.into_iter().map(|handle| handle.join());
+        joined
+            .map(|result| {
+                result.unwrap_or_else(|_| {
+                    Err(Fatal::Setup("a checkpoint reader thread panicked".into()))
+                })
+            })
+            .collect()
+    });
+    let mut checksums = vec![LayerChecksum::default(); meta.layers.len()];
+    for result in results {
+        add(&mut checksums, &result?);
+    }
+    load.verify(&checksums)
+}
+
+fn add(checksums: &mut [LayerChecksum], others: &[LayerChecksum]) {
+    for (checksum, other) in checksums.iter_mut().zip(others) {
+        *checksum += *other;
+    }
+}
+
+impl Load<'_> {
+    /// Loads shards on this thread until none is left. Returns the checksum of the rows read, per layer.
+    fn run<S>(&self, sink: &(impl Fn(usize) -> S + Sync)) -> Result<Vec<LayerChecksum>, Fatal>
+    where
+        S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+    {
+        let mut checksums = vec![LayerChecksum::default(); self.meta.layers.len()];
+        loop {
+            let shard = self.next_shard.fetch_add(1, Ordering::Relaxed);
+            if shard >= self.shards || self.failed.load(Ordering::Relaxed) {
+                return Ok(checksums);
+            }
+            let result = self.load_shard(shard, sink(shard));
+            if result.is_err() {
+                self.failed.store(true, Ordering::Relaxed);
+            }
+            add(&mut checksums, &result?);
+        }
+    }
+
+    fn load_shard(
+        &self,
+        shard: usize,
+        mut sink: impl FnMut(Vec<u8>) -> Result<(), Fatal>,
+    ) -> Result<Vec<LayerChecksum>, Fatal> {
+        let layers = &self.meta.layers;
+        let mut checksums = vec![LayerChecksum::default(); layers.len()];
+        let mut chunk = Vec::new();
+        let mut ranges: Vec<_> = slots_of(shard, self.shards).collect();
+        ranges.push(META_SLOT..META_SLOT + 1);
+        if self.order == Order::CountsFirst {
+            ranges.rotate_right(1);
+        }
+        for slots in ranges {
+            let is_meta = slots.start == META_SLOT;
+            let fault = |fault| self.to_fatal(fault);
+            let mut rows =
+                Merge::new(layers, self.images, &self.min_layers, slots).map_err(fault)?;
+            let (mut reader, mut last) = (RowReader::default(), None);
+            while let Some(row) = rows.next().map_err(fault)? {
+                // Every layer has all metadata records, so only the newest layer's apply.
+                if is_meta && row.layer + 1 < layers.len() {
+                    continue;
+                }
+                start_chunk(&mut chunk);
+                let read = reader.read(&row.key, &row.value, |record, bytes| {
+                    let is_stale =
+                        matches!(&record, Record::Entry(entry) if rows.supersedes(&row, entry.key));
+                    if !is_stale && self.wants(shard, &record) {
+                        chunk.extend_from_slice(bytes);
+                    }
+                });
+                read.map_err(|reason| self.corrupt_row(row.layer, &row.key, &reason))?;
+                last = Some(row);
+                if chunk.len() >= CHECKPOINT_READ_BYTES {
+                    sink(std::mem::take(&mut chunk))?;
+                    if self.failed.load(Ordering::Relaxed) {
+                        return Ok(checksums);
+                    }
+                }
+            }
+            if let (Err(reason), Some(row)) = (reader.finish(), last) {
+                return Err(self.corrupt_row(row.layer, &row.key, &reason));
+            }
+            // Every shard reads the metadata rows; count them only once.
+            if !is_meta || shard == 0 {
+                add(&mut checksums, &rows.checksums);
+            }
+        }
+        if !chunk.is_empty() {
+            sink(chunk)?;
+        }
+        Ok(checksums)
+    }
+
+    /// Updates the progress, and returns whether the shard needs this record.
+    fn wants(&self, shard: usize, record: &Record<'_>) -> bool {
+        match record {
+            Record::Entry(_) => {
+                let entries = self.entries.fetch_add(1, Ordering::Relaxed) + 1;
+                if entries.is_multiple_of(PROGRESS_ENTRIES) || entries == self.meta.entries {
+                    (self.progress)(entries, self.meta.entries);
+                }
+                true
+            }
+            Record::Tombstones(tombs) => tombs
+                .iter()
+                .any(|(slot, _)| shard_of(slot, self.shards) == shard),
+            _ => true,
+        }
+    }
+
+    /// Verifies the row checksums and the entry count against the manifest.
+    fn verify(&self, checksums: &[LayerChecksum]) -> Result<(), Fatal> {
+        for (layer, found) in self.meta.layers.iter().zip(checksums) {
+            if layer.checksum != *found {
+                let what = format!(
+                    "checkpoint {}: found {} rows with checksum {:016x}, expected {} with {:016x}",
+                    layer.image_name(),
+                    found.rows,
+                    found.sum,
+                    layer.checksum.rows,
+                    layer.checksum.sum
+                );
+                return Err(Fatal::Corrupt { what });
+            }
+        }
+        let (found, written) = (self.entries.load(Ordering::Relaxed), self.meta.entries);
+        if found != written {
+            let what = format!(
+                "checkpoint {}: found {found} entries, expected {written}",
+                image_name(self.meta.generation)
+            );
+            return Err(Fatal::Corrupt { what });
+        }
+        Ok(())
+    }
+
+    fn corrupt_row(&self, layer: usize, row: &[u8], reason: &ImageError) -> Fatal {
+        Fatal::Corrupt {
+            what: format!(
+                "checkpoint {}: row {}: {}",
+                self.meta.layers[layer].image_name(),
+                format_row_key(row),
+                reason.0
+            ),
+        }
+    }
+
+    fn to_fatal(&self, fault: RowError) -> Fatal {
+        let error = match fault.kind {
+            RowErrorKind::Corrupt(reason) => {
+                return self.corrupt_row(fault.layer, &fault.row, &reason);
+            }
+            RowErrorKind::Unreadable(error) => error,
+        };
+        match self.checkpoint_db.fatal(error) {
+            Fatal::Corrupt { what } => Fatal::Corrupt {
+                what: format!(
+                    "{what} ({}, after row {})",
+                    self.meta.layers[fault.layer].image_name(),
+                    format_row_key(&fault.row)
+                ),
+            },
+            other => other,
+        }
+    }
+}
+
+/// Formats a row key for error messages.
+fn format_row_key(key: &[u8]) -> String {
+    match key.split_first_chunk::<4>() {
+        Some(([high, low, db, form], rest)) => format!(
+            "slot {} database {db} form {form} \"{}\"",
+            u16::from_be_bytes([*high, *low]),
+            rest[..rest.len().min(64)].escape_ascii()
+        ),
+        None => "(the first)".into(),
+    }
+}

@@ -1,0 +1,281 @@
+//! Merges the rows of a checkpoint's layers. The newest row of each key wins.
+
+use std::cmp::Ordering;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BinaryHeap, HashSet};
+use std::ops::{Bound, Range};
+
+use fjall::{Keyspace, UserKey, UserValue};
+
+use crate::base::disk;
+use crate::base::error::system_error;
+use crate::base::limits::DATABASES;
+use crate::base::slot::SLOTS;
+use crate::data::value::ImageError;
+use crate::storage::lsm::io_error;
+
+use super::meta::Layer;
+use super::row::{
+    GROUP_BYTES, LayerChecksum, META_SLOT, REMOVED_PREFIX_BYTES, REMOVED_SLOT, check, entry_name,
+    is_pack,
+};
+
+/// The oldest layer that still applies, per slot and database.
+pub(super) struct MinLayers(Vec<[u8; DATABASES]>);
+
+impl MinLayers {
+    /// O(slots × databases × layers).
+    pub fn new(layers: &[Layer]) -> MinLayers {
+        let mut min_layers = vec![[0; DATABASES]; SLOTS];
+        for (number, layer) in (0u8..).zip(layers).skip(1) {
+            let mut inherited = vec![0u16; SLOTS];
+            for range in &layer.inherited {
+                let slots = range.slot_first as usize..(range.slot_end as usize).min(SLOTS);
+                let slots = inherited.get_mut(slots).unwrap_or_default();
+                slots.iter_mut().for_each(|slot| *slot |= range.databases);
+            }
+            for (min_layers, inherited) in min_layers.iter_mut().zip(inherited) {
+                for (db, min_layer) in min_layers.iter_mut().enumerate() {
+                    if inherited >> db & 1 == 0 {
+                        *min_layer = number;
+                    }
+                }
+            }
+        }
+        MinLayers(min_layers)
+    }
+
+    /// Whether `layer` still applies to the slot and database of this row key.
+    fn applies(&self, layer: usize, key: &[u8]) -> bool {
+        let Some(([high, low, db], _)) = key.split_first_chunk() else {
+            return true;
+        };
+        let slot = u16::from_be_bytes([*high, *low]) as usize;
+        let min_layer = self.0.get(slot).and_then(|slot| slot.get(*db as usize));
+        min_layer.is_none_or(|min_layer| layer >= *min_layer as usize)
+    }
+}
+
+/// A live row.
+pub(super) struct Row {
+    pub key: UserKey,
+    pub value: UserValue,
+    pub layer: usize,
+}
+
+/// A read error, with its layer and row.
+pub(super) struct RowError {
+    pub layer: usize,
+    pub row: UserKey,
+    pub kind: RowErrorKind,
+}
+
+pub(super) enum RowErrorKind {
+    /// The storage engine failed to read past the row.
+    Unreadable(fjall::Error),
+    /// The row failed verification.
+    Corrupt(ImageError),
+}
+
+/// One sorted stream of rows.
+struct Source {
+    rows: fjall::Iter,
+    /// The keyspace and key range that `rows` iterates over.
+    range: Box<(Keyspace, Range<UserKey>)>,
+    /// The next row.
+    key: UserKey,
+    value: UserValue,
+    /// The length of the key prefix that ordering ignores.
+    prefix_bytes: usize,
+    layer: usize,
+}
+
+/// The rows of a range of slots.
+pub(super) struct Merge<'l> {
+    min_layers: &'l MinLayers,
+    /// The source with the lowest key is on top; ties go to the newest layer.
+    sources: BinaryHeap<Source>,
+    last: Option<(UserKey, usize)>,
+    /// The keys that layers set or remove in the last row's slot and database. Packs come after them.
+    superseded: HashSet<Box<[u8]>, foldhash::fast::RandomState>,
+    /// The checksum of all rows read, per layer.
+    pub checksums: Vec<LayerChecksum>,
+}
+
+impl<'l> Merge<'l> {
+    /// Starts reading `slots` from all layers. `images` has one keyspace per layer.
+    pub fn new(
+        layers: &[Layer],
+        images: &[Keyspace],
+        min_layers: &'l MinLayers,
+        slots: Range<u16>,
+    ) -> Result<Self, RowError> {
+        let mut merge = Merge {
+            min_layers,
+            sources: BinaryHeap::new(),
+            last: None,
+            superseded: HashSet::default(),
+            checksums: vec![LayerChecksum::default(); layers.len()],
+        };
+        let [first, end] = [slots.start, slots.end].map(u16::to_be_bytes);
+        for (number, (layer, image)) in layers.iter().zip(images).enumerate() {
+            merge.add(number, 0, image, first.into()..end.into())?;
+            let runs = if slots.start < META_SLOT {
+                layer.removed_runs
+            } else {
+                0
+            };
+            for run in 0..runs {
+                let [high, low] = REMOVED_SLOT.to_be_bytes();
+                let [run_high, run_low] = run.to_be_bytes();
+                let row_key = |slot: [u8; 2]| [high, low, run_high, run_low, slot[0], slot[1]];
+                let keys = row_key(first).into()..row_key(end).into();
+                merge.add(number, REMOVED_PREFIX_BYTES, image, keys)?;
+            }
+        }
+        Ok(merge)
+    }
+
+    fn add(
+        &mut self,
+        layer: usize,
+        prefix_bytes: usize,
+        image: &Keyspace,
+        keys: Range<UserKey>,
+    ) -> Result<(), RowError> {
+        let mut source = Source {
+            rows: image.range(keys.clone()),
+            range: Box::new((image.clone(), keys)),
+            key: UserKey::new(&[]),
+            value: UserValue::new(&[]),
+            prefix_bytes,
+            layer,
+        };
+        if let Some((key, value)) = source.read(&mut self.checksums[layer])? {
+            (source.key, source.value) = (key, value);
+            self.sources.push(source);
+        }
+        Ok(())
+    }
+
+    /// Returns the next live row, or `None` at the end.
+    pub fn next(&mut self) -> Result<Option<Row>, RowError> {
+        while let Some(mut source) = self.sources.peek_mut() {
+            let (layer, prefix_bytes) = (source.layer, source.prefix_bytes);
+            let (key, value) = match source.read(&mut self.checksums[layer])? {
+                Some((key, value)) => (
+                    std::mem::replace(&mut source.key, key),
+                    std::mem::replace(&mut source.value, value),
+                ),
+                None => {
+                    let ended = PeekMut::pop(source);
+                    (ended.key, ended.value)
+                }
+            };
+            let merged = &key[prefix_bytes..];
+            let last = self.last.as_ref();
+            if last.is_some_and(|(key, prefix_bytes)| key[*prefix_bytes..] == *merged) {
+                continue;
+            }
+            let group =
+                last.and_then(|(key, prefix_bytes)| key[*prefix_bytes..].get(..GROUP_BYTES));
+            if !self.superseded.is_empty() && group != merged.get(..GROUP_BYTES) {
+                self.superseded = HashSet::default();
+            }
+            if layer > 0 {
+                self.superseded.extend(entry_name(merged).map(Box::from));
+            }
+            self.last = Some((key.clone(), prefix_bytes));
+            if prefix_bytes == 0 && self.min_layers.applies(layer, merged) {
+                return Ok(Some(Row { key, value, layer }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a layer has set or removed `key`, an entry of the `row` returned last.
+    #[inline]
+    pub fn supersedes(&self, row: &Row, key: &[u8]) -> bool {
+        !self.superseded.is_empty() && is_pack(&row.key) && self.superseded.contains(key)
+    }
+}
+
+impl Source {
+    /// Reads and verifies the row after `key`.
+    fn read(
+        &mut self,
+        checksum: &mut LayerChecksum,
+    ) -> Result<Option<(UserKey, UserValue)>, RowError> {
+        let row = match self.rows.next().map(fjall::Guard::into_inner) {
+            Some(Err(error)) if lacks_descriptors(&error) => self.resume(),
+            row => row,
+        };
+        let Some(row) = row else {
+            return Ok(None);
+        };
+        let fault = |row: &UserKey, kind| RowError {
+            layer: self.layer,
+            row: row.clone(),
+            kind,
+        };
+        let (key, value) =
+            row.map_err(|error| fault(&self.key, RowErrorKind::Unreadable(error)))?;
+        *checksum +=
+            check(&key, &value).map_err(|reason| fault(&key, RowErrorKind::Corrupt(reason)))?;
+        Ok(Some((key, value)))
+    }
+
+    /// Reads the row after `key` with a new iterator, once the storage engine can open its table.
+    #[cold]
+    fn resume(&mut self) -> Option<fjall::Result<(UserKey, UserValue)>> {
+        let (image, keys) = &*self.range;
+        let start = match self.key.is_empty() {
+            true => Bound::Included(keys.start.clone()),
+            false => Bound::Excluded(self.key.clone()),
+        };
+        let row = disk::retry_open(image.path(), || {
+            self.rows = image.range((start.clone(), Bound::Excluded(keys.end.clone())));
+            match self.rows.next().map(fjall::Guard::into_inner) {
+                Some(Err(error)) if lacks_descriptors(&error) => Err(io_error(error)),
+                row => Ok(row),
+            }
+        });
+        row.unwrap_or_else(|error| Some(Err(error.into())))
+    }
+
+    fn merged_key(&self) -> &[u8] {
+        self.key.get(self.prefix_bytes..).unwrap_or_default()
+    }
+
+    fn is_removal(&self) -> bool {
+        self.prefix_bytes > 0
+    }
+}
+
+fn lacks_descriptors(error: &fjall::Error) -> bool {
+    system_error(error).is_some_and(|error| disk::lacks_descriptors(&error))
+}
+
+impl Ord for Source {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let lower_key = || other.merged_key().cmp(self.merged_key());
+        lower_key()
+            .then(self.layer.cmp(&other.layer))
+            // Within a layer, an entry wins over a removal: the key was recreated.
+            .then(other.is_removal().cmp(&self.is_removal()))
+    }
+}
+
+impl PartialOrd for Source {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Source {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Source {}

@@ -1,0 +1,279 @@
+//! Checkpoint metadata, and its encoding as the manifest row.
+//!
+//! | bytes | meaning |
+//! |---|---|
+//! | 1 | version of this layout, 3 |
+//! | 1 | version of the chunks, [`CHUNK_VERSION`] |
+//! | 8 | generation |
+//! | 8, 8, 8 | term, leader, index |
+//! | 8 | hash table seed |
+//! | 8 | entries |
+//! | 1 | 1 if the log may end before it, as when it was received from another node |
+//! | 4, .. | length of the membership, the membership |
+//! | 2 | number of layers, including the base |
+//! | .. | per layer, base first: generation, rows, sum of row checksums, bytes (8 each); runs of removed keys (2); number of inherited ranges (2); per range: database mask, first slot, exclusive end slot (2 each) |
+//! | 8 | XXH3-64 of all preceding bytes |
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::limits::{CHECKPOINT_LAYERS_DIVISOR, CHECKPOINT_LAYERS_MAX};
+use crate::data::value::chunk::{CHUNK_VERSION, InheritedRange};
+use crate::data::value::{ImageError, ImageReader};
+
+use super::row::LayerChecksum;
+
+const MANIFEST_VERSION: u8 = 3;
+
+/// Scanning this many keys takes about as long as writing one.
+const SCANS_PER_WRITE: u64 = 8;
+
+/// A checkpoint's log position, and the other node state at that position.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Origin {
+    pub term: u64,
+    pub leader: u64,
+    /// The last entry of the log that the image contains.
+    pub index: u64,
+    /// The membership at that entry. Opaque here.
+    pub membership: Vec<u8>,
+    /// The hash table seed, persisted so that `SCAN` cursors survive a restart.
+    pub seed: u64,
+}
+
+/// A complete checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckpointMeta {
+    pub origin: Origin,
+    /// Higher than that of every complete checkpoint before it in this directory.
+    pub generation: u64,
+    /// The number of entries, including expired ones not yet removed.
+    pub entries: u64,
+    /// This node's log may end before it: it came from another node, or was written while the log waited for space.
+    pub received: bool,
+    /// The base, then the incremental layers, oldest first.
+    pub(super) layers: Vec<Layer>,
+}
+
+/// The base or incremental layer that one checkpoint wrote.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Layer {
+    pub generation: u64,
+    pub checksum: LayerChecksum,
+    /// The size of all rows, excluding storage engine overhead.
+    pub bytes: u64,
+    /// The number of sorted runs that hold removal rows.
+    pub removed_runs: u16,
+    /// The slots and databases in which older layers still apply. Empty for a base.
+    pub inherited: Vec<InheritedRange>,
+}
+
+impl CheckpointMeta {
+    /// The size of all rows, including superseded ones and excluding storage engine overhead.
+    pub fn bytes(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.bytes).sum()
+    }
+
+    /// The size of the newest layer.
+    pub fn written_bytes(&self) -> u64 {
+        self.layers.last().map_or(0, |layer| layer.bytes)
+    }
+
+    /// Whether the next checkpoint may be a layer on this one.
+    pub(super) fn allows_layer(&self) -> bool {
+        let base_bytes = self.layers.first().map_or(0, |base| base.bytes);
+        let layer_bytes = self.bytes() - base_bytes;
+        self.layers.len() <= CHECKPOINT_LAYERS_MAX
+            && layer_bytes <= base_bytes / CHECKPOINT_LAYERS_DIVISOR
+    }
+
+    /// Estimates the next checkpoint's fixed cost, excluding future changes, in equivalent bytes written.
+    pub fn next_cost_bytes(&self) -> u64 {
+        match self.allows_layer() {
+            true => self.bytes() / SCANS_PER_WRITE,
+            false => self.bytes(),
+        }
+    }
+
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = vec![MANIFEST_VERSION, CHUNK_VERSION];
+        let origin = &self.origin;
+        let numbers = [
+            self.generation,
+            origin.term,
+            origin.leader,
+            origin.index,
+            origin.seed,
+            self.entries,
+        ];
+        put_numbers(&mut bytes, numbers);
+        bytes.push(self.received as u8);
+        bytes.extend_from_slice(&(origin.membership.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(&origin.membership);
+        put_shorts(&mut bytes, [self.layers.len() as u16]);
+        for layer in &self.layers {
+            let LayerChecksum { rows, sum } = layer.checksum;
+            put_numbers(&mut bytes, [layer.generation, rows, sum, layer.bytes]);
+            put_shorts(
+                &mut bytes,
+                [layer.removed_runs, layer.inherited.len() as u16],
+            );
+            for inherited in &layer.inherited {
+                put_shorts(
+                    &mut bytes,
+                    [
+                        inherited.databases,
+                        inherited.slot_first,
+                        inherited.slot_end,
+                    ],
+                );
+            }
+        }
+        bytes.extend_from_slice(&xxh3_64(&bytes).to_le_bytes());
+        bytes
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ImageError> {
+        let (content, checksum) = bytes
+            .split_last_chunk::<8>()
+            .ok_or(ImageError("too short"))?;
+        if xxh3_64(content) != u64::from_le_bytes(*checksum) {
+            return Err(ImageError("checksum mismatch"));
+        }
+        let mut reader = ImageReader::new(content);
+        if (reader.byte()?, reader.byte()?) != (MANIFEST_VERSION, CHUNK_VERSION) {
+            return Err(ImageError("written by another version of quorate"));
+        }
+        let generation = reader.u64()?;
+        let mut origin = Origin {
+            term: reader.u64()?,
+            leader: reader.u64()?,
+            index: reader.u64()?,
+            seed: reader.u64()?,
+            membership: Vec::new(),
+        };
+        let entries = reader.u64()?;
+        let received = reader.byte()? == 1;
+        origin.membership = reader.field()?.to_vec();
+        let layers = reader.u16()?;
+        Ok(CheckpointMeta {
+            origin,
+            generation,
+            entries,
+            received,
+            layers: (0..layers)
+                .map(|_| read_layer(&mut reader))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl Layer {
+    /// Name of the storage engine's keyspace that holds its rows.
+    pub fn image_name(&self) -> String {
+        image_name(self.generation)
+    }
+}
+
+pub(super) fn image_name(generation: u64) -> String {
+    format!("image-{generation}")
+}
+
+fn put_numbers<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
+    bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+}
+
+fn put_shorts<const N: usize>(bytes: &mut Vec<u8>, numbers: [u16; N]) {
+    bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+}
+
+fn read_layer(reader: &mut ImageReader<'_>) -> Result<Layer, ImageError> {
+    let generation = reader.u64()?;
+    let checksum = LayerChecksum {
+        rows: reader.u64()?,
+        sum: reader.u64()?,
+    };
+    let bytes = reader.u64()?;
+    let removed_runs = reader.u16()?;
+    let inherited = (0..reader.u16()?).map(|_| {
+        Ok(InheritedRange {
+            databases: reader.u16()?,
+            slot_first: reader.u16()?,
+            slot_end: reader.u16()?,
+        })
+    });
+    Ok(Layer {
+        generation,
+        checksum,
+        bytes,
+        removed_runs,
+        inherited: inherited.collect::<Result<_, _>>()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample() -> CheckpointMeta {
+        let layer = |generation, bytes, inherited| Layer {
+            generation,
+            checksum: LayerChecksum { rows: 5, sum: 99 },
+            bytes,
+            removed_runs: 2,
+            inherited,
+        };
+        let inherited = InheritedRange {
+            databases: 3,
+            slot_first: 0,
+            slot_end: 99,
+        };
+        CheckpointMeta {
+            origin: Origin {
+                term: 3,
+                leader: 1,
+                index: 77,
+                membership: b"members".to_vec(),
+                seed: 9,
+            },
+            generation: 12,
+            entries: 7,
+            received: true,
+            layers: vec![
+                layer(10, 4096, vec![]),
+                layer(12, 100, vec![inherited, inherited]),
+            ],
+        }
+    }
+
+    #[test]
+    fn a_manifest_round_trips_and_corruption_is_rejected() {
+        let meta = sample();
+        let bytes = meta.to_bytes();
+        assert_eq!(CheckpointMeta::from_bytes(&bytes).unwrap(), meta);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert!(CheckpointMeta::from_bytes(&flipped).is_err(), "byte {at}");
+            assert!(
+                CheckpointMeta::from_bytes(&bytes[..at]).is_err(),
+                "cut {at}"
+            );
+        }
+    }
+
+    #[test]
+    fn layer_count_and_size_are_bounded() {
+        let mut meta = sample();
+        let layer = meta.layers[1].clone();
+        assert!(meta.allows_layer());
+        assert_eq!(meta.next_cost_bytes(), 4196 / SCANS_PER_WRITE);
+        meta.layers[1].bytes = 4096 / CHECKPOINT_LAYERS_DIVISOR + 1;
+        assert!(!meta.allows_layer(), "too many bytes");
+        assert_eq!(meta.next_cost_bytes(), meta.bytes());
+        meta.layers[1].bytes = 0;
+        meta.layers.resize(CHECKPOINT_LAYERS_MAX, layer.clone());
+        assert!(meta.allows_layer());
+        meta.layers.push(layer);
+        assert!(!meta.allows_layer(), "too many layers");
+    }
+}

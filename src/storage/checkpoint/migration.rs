@@ -1,0 +1,122 @@
+//! Rewrites a legacy checkpoint ([`crate::base::legacy`]) as the next generation.
+//!
+//! The legacy image stays until the manifest names the new one, so a crash only restarts the copy.
+
+use std::path::Path;
+
+use fjall::{Database, Keyspace, KeyspaceCreateOptions};
+
+use crate::base::error::Fatal;
+use crate::base::legacy::checkpoint::{Manifest, RowReader};
+use crate::base::limits::CHECKPOINT_READ_BYTES;
+use crate::data::value::Digest;
+use crate::data::value::chunk::{ChunkReader, Record, start_chunk};
+use crate::rt::failpoint;
+use crate::storage::lsm::fatal;
+
+use super::database::{MANIFEST, NEWEST, advance_seqno, flush, image_options};
+use super::meta::{CheckpointMeta, Origin, image_name};
+use super::run_writer::{RunWriter, WrittenRuns};
+
+/// Does nothing unless the manifest is a legacy one. Leaves the legacy image for the next sweep. Blocks.
+pub(super) fn migrate(dir: &Path, database: &Database) -> Result<(), Fatal> {
+    if !database.keyspace_exists(MANIFEST) {
+        return Ok(());
+    }
+    let failed = |error| fatal(dir, error);
+    let manifest = database.keyspace(MANIFEST, KeyspaceCreateOptions::default);
+    let manifest = manifest.map_err(failed)?;
+    let row = manifest.get(NEWEST).map_err(failed)?;
+    let Some(old) = row.and_then(|row| Manifest::read(&row)) else {
+        return Ok(());
+    };
+    tracing::info!("migrating the checkpoint of release 1d47c92");
+    let generation = old.generation + 1;
+    let [source, target] = [old.generation, generation].map(image_name);
+    if !database.keyspace_exists(&source) {
+        return Err(corrupt(dir, &format!("{source} is missing")));
+    }
+    let open = |name: &str| database.keyspace(name, image_options).map_err(failed);
+    advance_seqno(database).map_err(|error| unwritable(dir, error))?;
+    if database.keyspace_exists(&target) {
+        database.delete_keyspace(open(&target)?).map_err(failed)?;
+        failpoint("partial-image-removed");
+        advance_seqno(database).map_err(|error| unwritable(dir, error))?;
+    }
+    let image = open(&target)?;
+    failpoint("image-created");
+    let digest = Digest::from_bytes(&old.digest);
+    let written = copy(
+        dir,
+        &open(&source)?,
+        RunWriter::new(&image, generation, false),
+        digest,
+    )?;
+    failpoint("image-written");
+    let meta = CheckpointMeta {
+        origin: Origin {
+            term: old.term,
+            leader: old.leader,
+            index: old.index,
+            seed: old.seed,
+            membership: old.membership,
+        },
+        generation,
+        entries: written.entries,
+        received: old.received,
+        layers: vec![written.layer],
+    };
+    manifest.insert(NEWEST, meta.to_bytes()).map_err(failed)?;
+    failpoint("manifest-written");
+    flush(database, &manifest).map_err(|error| unwritable(dir, error))
+}
+
+/// Copies all records, and verifies them against the legacy manifest's digest.
+fn copy(
+    dir: &Path,
+    source: &Keyspace,
+    mut writer: RunWriter<'_>,
+    expected: Digest,
+) -> Result<WrittenRuns, Fatal> {
+    let mut digest = Digest::default();
+    let mut flush = |chunk: Vec<u8>| {
+        let mut records = ChunkReader::new(&chunk).map_err(|reason| corrupt(dir, reason.0))?;
+        while let Some((record, _)) = records
+            .next_record()
+            .map_err(|reason| corrupt(dir, reason.0))?
+        {
+            if let Record::Entry(entry) = record {
+                digest += entry.digest();
+            }
+        }
+        writer.chunk(chunk).map_err(|error| unwritable(dir, error))
+    };
+    let (mut reader, mut chunk) = (RowReader::default(), Vec::new());
+    start_chunk(&mut chunk);
+    for row in source.iter() {
+        let (key, value) = row.into_inner().map_err(|error| fatal(dir, error))?;
+        reader.read(&key, &value, &mut chunk).map_err(|reason| {
+            let key = key[..key.len().min(64)].escape_ascii();
+            corrupt(dir, &format!("row \"{key}\": {reason}"))
+        })?;
+        if reader.is_complete() && chunk.len() >= CHECKPOINT_READ_BYTES {
+            flush(std::mem::take(&mut chunk))?;
+            start_chunk(&mut chunk);
+        }
+    }
+    flush(chunk)?;
+    if digest != expected {
+        let what = format!("digest {digest} does not match the manifest's {expected}");
+        return Err(corrupt(dir, &what));
+    }
+    writer.complete().map_err(|error| unwritable(dir, error))
+}
+
+fn corrupt(dir: &Path, what: &str) -> Fatal {
+    let what = format!("checkpoint {}: {what}", dir.display());
+    Fatal::Corrupt { what }
+}
+
+fn unwritable(dir: &Path, error: std::io::Error) -> Fatal {
+    Fatal::io("migrating the checkpoint in", dir, error)
+}

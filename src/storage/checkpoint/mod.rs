@@ -1,0 +1,90 @@
+//! Checkpoints: the keyspace at one log index, stored in fjall.
+//!
+//! A checkpoint consists of a full base and a few incremental layers. A layer holds the keys changed or deleted since
+//! the previous checkpoint. A new base is written when the layers grow too many or too large ([`crate::base::limits`]), or
+//! when a shard has not tracked its changes.
+//!
+//! Each base or layer has its own fjall keyspace, called an image (`image-<generation>`). The manifest references an
+//! image only after all its rows are durable, and obsolete images are deleted only after that. So after the first
+//! checkpoint, a complete one always exists.
+//!
+//! | keyspace | key | value |
+//! |---|---|---|
+//! | `manifest` | `newest` | the [`CheckpointMeta`] with its layers, see `meta.rs` |
+//! | `image-<generation>` | slot, database, form, .. see `row.rs` | checksum, record of a chunk |
+//!
+//! Readers merge the layers (`merge.rs`), and the newest row of each key wins. Whether older layers still apply is
+//! recorded per shard and database.
+//!
+//! Rows are sorted by slot and each holds entries of one slot, so any number of shards, or a follower that takes over a
+//! slot range, can read their ranges in parallel.
+//!
+//! To transfer a checkpoint, the sender's [`Export`] streams frames (`frame.rs`) to the receiver's [`Import`], which
+//! writes an ordinary image. A [`SnapshotReader`] then feeds it to the running shards.
+//!
+//! Invariants
+//! - The storage engine blocks, so it is only called on the thread of the [`Store`] (`checkpoint`),
+//!   on the threads that a load, an export or a snapshot reader starts, and by [`Store::open`].
+//! - The thread's queue is bounded in bytes ([`crate::base::limits::CHECKPOINT_QUEUE_BYTES`]). Producers wait asynchronously
+//!   for capacity.
+//! - Each row has a checksum, each layer a row count and a sum of checksums, and each checkpoint an entry count. A
+//!   corrupt checkpoint is rejected with an error that names the row, and is never repaired.
+//! - A failed checkpoint leaves the previous one intact. The next attempt reopens the storage engine, since a failed
+//!   write poisons it.
+//!
+//! `node/` schedules checkpoints and purges the log; `keyspace/` interprets records and tracks changes. Layers are
+//! never compacted on disk: the shards write the next base from memory.
+
+#[cfg(not(feature = "sim"))]
+mod database;
+#[cfg(not(feature = "sim"))]
+mod export;
+#[cfg(not(feature = "sim"))]
+mod frame;
+#[cfg(not(feature = "sim"))]
+mod import;
+#[cfg(not(feature = "sim"))]
+mod load;
+#[cfg(not(feature = "sim"))]
+mod merge;
+#[cfg_attr(feature = "sim", allow(dead_code))]
+mod meta;
+#[cfg(not(feature = "sim"))]
+mod migration;
+#[cfg_attr(feature = "sim", allow(dead_code))]
+mod queue;
+#[cfg_attr(feature = "sim", allow(dead_code))]
+mod row;
+#[cfg(not(feature = "sim"))]
+mod run_writer;
+#[cfg(feature = "sim")]
+mod simulated;
+#[cfg_attr(feature = "sim", allow(dead_code))]
+mod snapshot_reader;
+#[cfg(not(feature = "sim"))]
+mod store;
+#[cfg(not(feature = "sim"))]
+mod writer;
+
+#[cfg(not(feature = "sim"))]
+pub use export::{CheckpointScan, Export};
+#[cfg(not(feature = "sim"))]
+pub use import::Import;
+pub use meta::{CheckpointMeta, Origin};
+pub use queue::PutError;
+#[cfg(feature = "sim")]
+pub use simulated::{CheckpointDb, CheckpointScan, ChunkSink, Export, Import, Store, Writer};
+pub use snapshot_reader::{SnapshotPart, SnapshotReader};
+#[cfg(not(feature = "sim"))]
+pub use store::Store;
+#[cfg(not(feature = "sim"))]
+pub use writer::{ChunkSink, Writer};
+
+#[cfg(test)]
+mod import_tests;
+#[cfg(test)]
+mod layer_tests;
+#[cfg(test)]
+mod round_trip_tests;
+#[cfg(test)]
+pub(crate) mod tests;

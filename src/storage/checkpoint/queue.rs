@@ -1,0 +1,298 @@
+//! The queue of chunks for the checkpoint thread, bounded in bytes. Producers on any executor never block; the consumer
+//! does.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::sync::Condvar;
+use std::task::{Poll, Waker};
+
+use futures::channel::oneshot;
+
+use crate::base::limits::CHECKPOINT_QUEUE_BYTES;
+use crate::base::sync::{Mutex, unpoisoned};
+use crate::data::value::Digest;
+use crate::rt::cross_thread;
+
+use super::meta::CheckpointMeta;
+
+/// The reason a chunk was not queued.
+#[derive(Debug)]
+pub enum PutError {
+    /// The queue is full. Returns the chunk.
+    Full(Vec<u8>),
+    /// The checkpoint failed or was aborted.
+    Failed(io::Error),
+}
+
+/// The channel for a checkpoint's result.
+pub(super) type Outcome = oneshot::Sender<io::Result<CheckpointMeta>>;
+
+/// A request to verify an image: the expected digest and the channel for the result.
+pub(super) struct Seal {
+    pub digest: Digest,
+    pub outcome: oneshot::Sender<io::Result<()>>,
+}
+
+/// A work item for the checkpoint thread.
+pub(super) enum Work {
+    Chunk(Vec<u8>),
+    /// All chunks are consumed: sync and verify the rows, then wait for `Finish` or `Abort`.
+    Seal(Seal),
+    /// All chunks are consumed: publish the checkpoint.
+    Finish(Outcome),
+    Abort,
+}
+
+enum End {
+    Finish(Outcome),
+    Abort,
+}
+
+#[derive(Default)]
+struct State {
+    chunks: VecDeque<Vec<u8>>,
+    bytes: usize,
+    /// Processed after the queued chunks.
+    seal: Option<Seal>,
+    /// See [`Writer::mark_ahead_of_log`](super::Writer::mark_ahead_of_log).
+    is_ahead_of_log: bool,
+    /// No more chunks will come.
+    end: Option<End>,
+    /// Once set, all further chunks are rejected with this error.
+    failed: Option<(io::ErrorKind, String)>,
+    /// Producers waiting for capacity, at most one waker each.
+    wakers: Vec<Waker>,
+}
+
+/// One checkpoint's chunks.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Log index of the checkpoint that this one may be a layer on.
+    since: Option<u64>,
+    state: Mutex<State>,
+    not_empty: Condvar,
+}
+
+impl Queue {
+    pub fn new(since: Option<u64>) -> Queue {
+        Queue {
+            since,
+            ..Queue::default()
+        }
+    }
+
+    pub fn since(&self) -> Option<u64> {
+        self.since
+    }
+
+    pub fn mark_ahead_of_log(&self) {
+        self.state.lock().is_ahead_of_log = true;
+    }
+
+    pub fn is_ahead_of_log(&self) -> bool {
+        self.state.lock().is_ahead_of_log
+    }
+
+    /// Queues a chunk if it fits. An empty queue accepts a chunk of any size.
+    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
+        let mut state = self.state.lock();
+        if state.failed.is_some() || state.end.is_some() {
+            return Err(PutError::Failed(state.failure()));
+        }
+        if !state.has_capacity(chunk.len()) {
+            return Err(PutError::Full(chunk));
+        }
+        state.bytes += chunk.len();
+        state.chunks.push_back(chunk);
+        self.not_empty.notify_one();
+        Ok(())
+    }
+
+    /// Resolves when a chunk of `bytes` would fit or the queue is closed. Capacity is not reserved, so `try_put` may
+    /// still fail.
+    pub async fn wait_for_capacity(&self, bytes: usize) {
+        let capacity = poll_fn(|context| {
+            let mut state = self.state.lock();
+            if state.failed.is_some() || state.end.is_some() || state.has_capacity(bytes) {
+                return Poll::Ready(());
+            }
+            let waker = context.waker();
+            if !state.wakers.iter().any(|other| other.will_wake(waker)) {
+                state.wakers.push(waker.clone());
+            }
+            Poll::Pending
+        });
+        cross_thread(capacity).await;
+    }
+
+    /// Requests a sync and verification after the queued chunks.
+    pub fn seal(&self, seal: Seal) {
+        let mut state = self.state.lock();
+        if state.failed.is_some() || state.end.is_some() {
+            // The receiver may have been dropped.
+            let _ = seal.outcome.send(Err(state.failure()));
+            return;
+        }
+        state.seal = Some(seal);
+        self.not_empty.notify_one();
+    }
+
+    /// Completes the checkpoint after the queued chunks, unless it fails or is aborted first.
+    pub fn finish(&self, outcome: Outcome) {
+        let mut state = self.state.lock();
+        if state.failed.is_some() || state.end.is_some() {
+            let _ = outcome.send(Err(state.failure()));
+            return;
+        }
+        state.end = Some(End::Finish(outcome));
+        state.wake_all();
+        self.not_empty.notify_one();
+    }
+
+    /// Aborts the checkpoint, unless the thread has already begun to publish it.
+    pub fn abort(&self) {
+        self.state.lock().abort();
+        self.not_empty.notify_one();
+    }
+
+    pub fn is_aborted(&self) -> bool {
+        matches!(self.state.lock().end, Some(End::Abort))
+    }
+
+    /// Rejects all further work. A pending `finish` receives the error too.
+    pub fn fail(&self, error: &io::Error) {
+        let mut state = self.state.lock();
+        state
+            .failed
+            .get_or_insert((error.kind(), error.to_string()));
+        state.abort();
+    }
+
+    /// Blocks until the next work item is available.
+    pub fn take(&self) -> Work {
+        let mut state = self.state.lock();
+        loop {
+            if let Some(chunk) = state.chunks.pop_front() {
+                state.bytes -= chunk.len();
+                state.wake_all();
+                return Work::Chunk(chunk);
+            }
+            if let Some(seal) = state.seal.take() {
+                return Work::Seal(seal);
+            }
+            match state.end.take() {
+                Some(End::Finish(outcome)) => return Work::Finish(outcome),
+                Some(End::Abort) => {
+                    // Keep the state, so that later chunks are rejected.
+                    state.end = Some(End::Abort);
+                    return Work::Abort;
+                }
+                None => {}
+            }
+            state = unpoisoned(self.not_empty.wait(state));
+        }
+    }
+
+    #[cfg(test)]
+    pub fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+}
+
+impl State {
+    fn has_capacity(&self, bytes: usize) -> bool {
+        self.chunks.is_empty() || self.bytes + bytes <= CHECKPOINT_QUEUE_BYTES
+    }
+
+    fn failure(&self) -> io::Error {
+        match &self.failed {
+            Some((kind, reason)) => io::Error::new(*kind, reason.clone()),
+            None => io::Error::other("the checkpoint was aborted"),
+        }
+    }
+
+    /// Discards the queued chunks and any pending finish, which would publish a checkpoint without them.
+    fn abort(&mut self) {
+        self.chunks.clear();
+        self.bytes = 0;
+        // Dropping the sender cancels a pending seal.
+        self.seal = None;
+        if let Some(End::Finish(outcome)) = self.end.replace(End::Abort) {
+            let _ = outcome.send(Err(self.failure()));
+        }
+        self.wake_all();
+    }
+
+    fn wake_all(&mut self) {
+        self.wakers.drain(..).for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::sync::block_on;
+
+    #[test]
+    fn an_abort_overrides_a_pending_finish() {
+        let queue = Queue::default();
+        queue.try_put(vec![1]).unwrap();
+        let (outcome, done) = oneshot::channel();
+        queue.finish(outcome);
+        queue.abort();
+        assert!(matches!(queue.take(), Work::Abort));
+        assert!(block_on(done).unwrap().is_err());
+    }
+
+    #[test]
+    fn queued_bytes_are_bounded() {
+        let queue = Arc::new(Queue::default());
+        let mut taken = 0;
+        let mut chunk = vec![0; 100_000];
+        chunk = loop {
+            match queue.try_put(chunk) {
+                Ok(()) => taken += 1,
+                Err(PutError::Full(returned)) => break returned,
+                Err(PutError::Failed(reason)) => panic!("{reason}"),
+            }
+            chunk = vec![0; 100_000];
+        };
+        assert_eq!(taken, CHECKPOINT_QUEUE_BYTES / 100_000);
+        assert!(queue.bytes() <= CHECKPOINT_QUEUE_BYTES);
+        assert_eq!(chunk.len(), 100_000, "returned intact");
+        // Freed capacity wakes a waiting producer.
+        let waiting = {
+            let queue = queue.clone();
+            std::thread::spawn(move || block_on(queue.wait_for_capacity(100_000)))
+        };
+        assert!(matches!(queue.take(), Work::Chunk(_)));
+        waiting.join().unwrap();
+        // An oversized chunk is accepted only by an empty queue.
+        let huge = vec![0; CHECKPOINT_QUEUE_BYTES + 1];
+        assert!(matches!(
+            queue.try_put(huge.clone()),
+            Err(PutError::Full(_))
+        ));
+        for _ in 1..taken {
+            queue.take();
+        }
+        queue.try_put(huge).unwrap();
+        // A failure wakes producers and fails `finish`.
+        let waiting = {
+            let queue = queue.clone();
+            std::thread::spawn(move || block_on(queue.wait_for_capacity(1)))
+        };
+        queue.fail(&std::io::Error::other("the disk is full"));
+        waiting.join().unwrap();
+        let (outcome, done) = futures::channel::oneshot::channel();
+        queue.finish(outcome);
+        assert_eq!(
+            block_on(done).unwrap().unwrap_err().to_string(),
+            "the disk is full"
+        );
+        assert_eq!(queue.bytes(), 0);
+    }
+}

@@ -1,0 +1,379 @@
+//! Rows of an image.
+//!
+//! | key bytes | meaning |
+//! |---|---|
+//! | 2 | slot, big-endian; [`META_SLOT`] for metadata records; [`REMOVED_SLOT`] for removed keys |
+//! | 1 | database |
+//! | 1 | form |
+//! | .. | form 0, an entry: its name |
+//! | 8, 4 | form 1, part of a long record: number of the record, number of the part, both big-endian |
+//! | 8 | form 2, a metadata record: its number, big-endian |
+//! | 8 | form 3, a pack: its number, big-endian |
+//!
+//! A removal row's key is [`REMOVED_SLOT`], a run number (2 bytes), then the row key of the removed entry. Runs
+//! overlap. If a layer has both a removal and an entry for a key, the entry wins.
+//!
+//! A pack holds the records of several short entries of its slot and database, since the storage engine's cost is per
+//! row. Only a base has packs, from cluster version 2 on. A layer's row of the same key supersedes a packed entry.
+//!
+//! An entry's name is its key or, if that is too long for a row, a prefix followed by the key's SHA-256. Record numbers
+//! are unique within a directory.
+//!
+//! A value is the XXH3-64 of its content, seeded with the hash of the row key, then the content: a chunk record or a
+//! part of one. If an entry's record is too long for one row, the content is a zero byte and the record number. The
+//! first part of such a record starts with the total length (8 bytes).
+
+use std::collections::HashSet;
+use std::ops::AddAssign;
+
+use sha2::{Digest as _, Sha256};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::base::limits::CHECKPOINT_ROW_BYTES;
+use crate::base::slot::{SLOTS, slot_of};
+use crate::data::value::ImageError;
+use crate::data::value::chunk::{Record, read_record};
+
+/// The pseudo-slot of metadata records. Sorts after all real slots.
+pub(super) const META_SLOT: u16 = SLOTS as u16;
+
+/// The pseudo-slot of removal rows. Sorts last.
+pub(super) const REMOVED_SLOT: u16 = META_SLOT + 1;
+
+/// The bytes of a removal row's key that precede the entry's row key.
+pub(super) const REMOVED_PREFIX_BYTES: usize = 4;
+
+/// The longest key that is stored verbatim in a row key. The storage engine's limit is 65535 bytes.
+const KEY_BYTES_MAX: usize = 60_000;
+
+const ENTRY: u8 = 0;
+const PART: u8 = 1;
+const META: u8 = 2;
+const PACK: u8 = 3;
+
+/// Bytes of a row's slot and database.
+pub(super) const GROUP_BYTES: usize = 3;
+
+/// Replaces the record kind in a reference to a multi-part record.
+const LONG: u8 = 0;
+
+const CHECKSUM_BYTES: usize = 8;
+
+/// The prefix of a row key. Sorts in row order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowPrefix {
+    /// Zero-padded after `length`.
+    head: [u8; 12],
+    length: u8,
+}
+
+impl RowPrefix {
+    fn new(slot: u16, db: u8, form: u8) -> RowPrefix {
+        let [high, low] = slot.to_be_bytes();
+        let mut head = [0; 12];
+        head[..4].copy_from_slice(&[high, low, db, form]);
+        RowPrefix { head, length: 4 }
+    }
+
+    pub fn numbered(mut self, number: u64) -> RowPrefix {
+        self.head[4..].copy_from_slice(&number.to_be_bytes());
+        self.length = 12;
+        self
+    }
+
+    /// The prefix of an entry's row. The name follows.
+    pub fn of_entry(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, ENTRY)
+    }
+
+    /// The prefix of a pack. The pack number follows.
+    pub fn of_packed(db: u8, key: &[u8]) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, PACK)
+    }
+
+    /// The prefix of a multi-part record. The part number follows.
+    pub fn of_parts(db: u8, key: &[u8], number: u64) -> RowPrefix {
+        RowPrefix::new(slot_of(key), db, PART).numbered(number)
+    }
+
+    /// The key of a metadata record.
+    pub fn of_meta(db: u8, number: u64) -> RowPrefix {
+        RowPrefix::new(META_SLOT, db, META).numbered(number)
+    }
+
+    /// The prefix of a removal row. The name follows.
+    pub fn of_removed(run: u16, db: u8, key: &[u8]) -> RowPrefix {
+        let mut head = [0; 12];
+        head[..2].copy_from_slice(&REMOVED_SLOT.to_be_bytes());
+        head[2..4].copy_from_slice(&run.to_be_bytes());
+        head[4..8].copy_from_slice(&RowPrefix::of_entry(db, key).head[..4]);
+        RowPrefix { head, length: 8 }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.head[..self.length as usize]
+    }
+}
+
+/// The shortened name of an overlong key, or `None` if the key is stored verbatim.
+pub(super) fn long_name(key: &[u8]) -> Option<Vec<u8>> {
+    let front = key
+        .get(..KEY_BYTES_MAX)
+        .filter(|_| key.len() > KEY_BYTES_MAX)?;
+    Some([front, Sha256::digest(key).as_slice()].concat())
+}
+
+/// The name in the key of an entry's row; `None` for another row.
+pub(super) fn entry_name(key: &[u8]) -> Option<&[u8]> {
+    key.get(GROUP_BYTES..)?.strip_prefix(&[ENTRY])
+}
+
+pub(super) fn is_pack(key: &[u8]) -> bool {
+    key.get(GROUP_BYTES) == Some(&PACK)
+}
+
+/// Whether a record must be split across rows.
+pub(super) fn is_long(record: &[u8]) -> bool {
+    record.len() > CHECKPOINT_ROW_BYTES
+}
+
+/// A layer's row count and the wrapping sum of its row checksums. Detects missing rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct LayerChecksum {
+    pub rows: u64,
+    pub sum: u64,
+}
+
+impl AddAssign for LayerChecksum {
+    fn add_assign(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.sum = self.sum.wrapping_add(other.sum);
+    }
+}
+
+/// Encodes rows and accumulates their checksum.
+#[derive(Default)]
+pub(super) struct RowWriter {
+    pub checksum: LayerChecksum,
+    /// Bytes of keys and values.
+    pub bytes: u64,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl RowWriter {
+    /// Emits one row, with a key of `prefix` and `name`, and `content` as its value.
+    fn row<E>(
+        &mut self,
+        prefix: &RowPrefix,
+        name: &[u8],
+        content: [&[u8]; 2],
+        emit: &mut impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.key.clear();
+        self.key.extend_from_slice(prefix.bytes());
+        self.key.extend_from_slice(name);
+        self.value.clear();
+        self.value.extend_from_slice(&[0; CHECKSUM_BYTES]);
+        content
+            .iter()
+            .for_each(|part| self.value.extend_from_slice(part));
+        let sum = checksum(&self.key, &self.value[CHECKSUM_BYTES..]);
+        self.value[..CHECKSUM_BYTES].copy_from_slice(&sum.to_le_bytes());
+        self.checksum += LayerChecksum { rows: 1, sum };
+        self.bytes += (self.key.len() + self.value.len()) as u64;
+        emit(&self.key, &self.value)
+    }
+
+    /// Emits a single-row record, or a removal row if `record` is empty.
+    pub fn record<E>(
+        &mut self,
+        prefix: &RowPrefix,
+        name: &[u8],
+        record: &[u8],
+        mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.row(prefix, name, [record, &[]], &mut emit)
+    }
+
+    /// Emits an entry row that refers to multi-part record `number`.
+    pub fn reference<E>(
+        &mut self,
+        prefix: &RowPrefix,
+        name: &[u8],
+        number: u64,
+        mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.row(prefix, name, [&[LONG], &number.to_le_bytes()], &mut emit)
+    }
+
+    /// Emits the rows of a multi-part record in order.
+    pub fn parts<E>(
+        &mut self,
+        prefix: &RowPrefix,
+        record: &[u8],
+        mut emit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let length = (record.len() as u64).to_le_bytes();
+        for (part, content) in (0u32..).zip(record.chunks(CHECKPOINT_ROW_BYTES)) {
+            let head = if part == 0 { &length[..] } else { &[] };
+            self.row(prefix, &part.to_be_bytes(), [head, content], &mut emit)?;
+        }
+        Ok(())
+    }
+}
+
+fn checksum(key: &[u8], content: &[u8]) -> u64 {
+    xxh3_64_with_seed(content, xxh3_64(key))
+}
+
+/// Verifies a row and returns its contribution to the layer's checksum.
+///
+/// # Errors
+/// The row is corrupt.
+pub(super) fn check(key: &[u8], value: &[u8]) -> Result<LayerChecksum, ImageError> {
+    let (sum, content) = value
+        .split_first_chunk::<CHECKSUM_BYTES>()
+        .ok_or(ImageError("too short"))?;
+    let sum = u64::from_le_bytes(*sum);
+    if checksum(key, content) != sum {
+        return Err(ImageError("checksum mismatch"));
+    }
+    Ok(LayerChecksum { rows: 1, sum })
+}
+
+/// Reassembles records from verified, sorted rows.
+#[derive(Default)]
+pub(super) struct RowReader {
+    /// The numbers of referenced records whose parts have not been read yet.
+    awaited: HashSet<u64>,
+    /// The multi-part record being reassembled.
+    parts: Option<Parts>,
+}
+
+struct Parts {
+    number: u64,
+    next: u32,
+    length: usize,
+    bytes: Vec<u8>,
+}
+
+impl RowReader {
+    /// Consumes the next row and emits the records that it completes.
+    ///
+    /// # Errors
+    /// The row is out of sequence or malformed.
+    pub fn read(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        mut emit: impl FnMut(Record<'_>, &[u8]),
+    ) -> Result<(), ImageError> {
+        let content = value.get(CHECKSUM_BYTES..).unwrap_or_default();
+        let (head, name) = key
+            .split_first_chunk::<4>()
+            .ok_or(ImageError("key too short"))?;
+        if head[3] == PART {
+            return self.read_part(name, content, emit);
+        }
+        if head[3] == PACK {
+            let mut rest = content;
+            while !rest.is_empty() {
+                let (record @ Record::Entry(_), length) = read_record(rest)? else {
+                    return Err(ImageError("a pack with another record than an entry"));
+                };
+                emit(record, &rest[..length]);
+                rest = &rest[length..];
+            }
+            return Ok(());
+        }
+        if let Some((&LONG, number)) = content.split_first() {
+            let number = number.try_into().map_err(|_| ImageError("too short"))?;
+            self.awaited.insert(u64::from_le_bytes(number));
+            return Ok(());
+        }
+        let record = read_exact_record(content)?;
+        if let Record::Entry(entry) = &record
+            && entry.key != name
+            && long_name(entry.key).as_deref() != Some(name)
+        {
+            return Err(ImageError("key mismatch"));
+        }
+        emit(record, content);
+        Ok(())
+    }
+
+    fn read_part(
+        &mut self,
+        numbers: &[u8],
+        content: &[u8],
+        emit: impl FnOnce(Record<'_>, &[u8]),
+    ) -> Result<(), ImageError> {
+        let (number, part) = numbers
+            .split_first_chunk::<8>()
+            .ok_or(ImageError("key too short"))?;
+        let number = u64::from_be_bytes(*number);
+        let part = part.try_into().map_err(|_| ImageError("key too short"))?;
+        let part = u32::from_be_bytes(part);
+        let mut content = content;
+        if part == 0 {
+            // Skip an unreferenced record: a newer row has superseded its entry.
+            if !self.awaited.remove(&number) {
+                return Ok(());
+            }
+            self.check_no_partial()?;
+            let (length, rest) = content
+                .split_first_chunk::<8>()
+                .ok_or(ImageError("too short"))?;
+            content = rest;
+            let length =
+                usize::try_from(u64::from_le_bytes(*length)).map_err(|_| ImageError("too long"))?;
+            self.parts = Some(Parts {
+                number,
+                next: 0,
+                length,
+                bytes: Vec::new(),
+            });
+        }
+        let Some(parts) = &mut self.parts else {
+            return Ok(());
+        };
+        if (parts.number, parts.next) != (number, part) {
+            return Err(ImageError("the preceding part is missing"));
+        }
+        parts.next += 1;
+        parts.bytes.extend_from_slice(content);
+        if parts.bytes.len() < parts.length {
+            return Ok(());
+        }
+        let bytes = self.parts.take().map_or(Vec::new(), |parts| parts.bytes);
+        emit(read_exact_record(&bytes)?, &bytes);
+        Ok(())
+    }
+
+    fn check_no_partial(&self) -> Result<(), ImageError> {
+        match self.parts {
+            None => Ok(()),
+            Some(_) => Err(ImageError("preceding parts are missing")),
+        }
+    }
+
+    /// Checks for incomplete records after the last row.
+    ///
+    /// # Errors
+    /// When parts of an entry are missing.
+    pub fn finish(&self) -> Result<(), ImageError> {
+        self.check_no_partial()?;
+        match self.awaited.is_empty() {
+            true => Ok(()),
+            false => Err(ImageError("a preceding record is missing")),
+        }
+    }
+}
+
+fn read_exact_record(bytes: &[u8]) -> Result<Record<'_>, ImageError> {
+    match read_record(bytes)? {
+        (record, length) if length == bytes.len() => Ok(record),
+        _ => Err(ImageError("trailing bytes after the record")),
+    }
+}

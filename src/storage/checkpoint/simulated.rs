@@ -1,0 +1,474 @@
+//! The simulator's checkpoint [`Store`]: in memory, with disk delays and without threads.
+//!
+//! The content of a [`CheckpointDb`] is durable. An unfinished checkpoint is lost when the process exits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::poll_fn;
+use futures::stream::{Stream, StreamExt};
+
+use crate::base::error::Fatal;
+use crate::base::slot::{shard_of, slot_of};
+use crate::base::sync::Mutex;
+use crate::data::value::Digest;
+use crate::data::value::chunk::{ChunkReader, InheritedRange, Record, start_chunk};
+use crate::rt::sim::{self, storage::Device};
+
+use super::meta::{CheckpointMeta, Layer, Origin};
+use super::queue::PutError;
+use super::snapshot_reader::SnapshotReader;
+
+/// The disk of a node's checkpoints, which outlives its processes.
+#[derive(Default)]
+pub struct CheckpointDb(Mutex<Option<(CheckpointMeta, Vec<Bytes>)>>);
+
+/// The checkpoints of one node.
+pub struct Store {
+    checkpoint_db: Arc<CheckpointDb>,
+    busy: Arc<Busy>,
+}
+
+#[derive(Default)]
+struct Busy {
+    is_busy: AtomicBool,
+    wakers: Mutex<Vec<Waker>>,
+}
+
+/// A checkpoint being written.
+struct PendingCheckpoint {
+    origin: Origin,
+    received: bool,
+    since: Option<u64>,
+    chunks: Mutex<Vec<Bytes>>,
+    is_ahead_of_log: AtomicBool,
+    ended: AtomicBool,
+    checkpoint_db: Arc<CheckpointDb>,
+    busy: Arc<Busy>,
+}
+
+impl PendingCheckpoint {
+    /// Replaces the previous checkpoint, or merges this layer into it.
+    fn publish(&self, chunks: &[Bytes]) -> io::Result<CheckpointMeta> {
+        let mut checkpoint_db = self.checkpoint_db.0.lock();
+        let previous = checkpoint_db.as_ref();
+        let mut layer = Layer {
+            generation: previous.map_or(1, |(meta, _)| meta.generation + 1),
+            bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
+            ..Layer::default()
+        };
+        let mut image = Image::default();
+        image.add_chunks(chunks, &mut layer.inherited)?;
+        let previous = previous.filter(|_| !layer.inherited.is_empty());
+        if let Some((_, chunks)) = previous {
+            image.inherit(chunks, &layer.inherited)?;
+        }
+        if image.entries.len() as u64 != image.expected_entries {
+            let (found, announced) = (image.entries.len(), image.expected_entries);
+            let what = format!("found {found} entries, expected {announced}: this is a bug");
+            return Err(io::Error::other(what));
+        }
+        let mut layers = previous.map_or(Vec::new(), |(meta, _)| meta.layers.clone());
+        layers.push(layer.clone());
+        let meta = CheckpointMeta {
+            origin: self.origin.clone(),
+            generation: layer.generation,
+            entries: image.expected_entries,
+            received: self.received || self.is_ahead_of_log.load(Ordering::Relaxed),
+            layers,
+        };
+        *checkpoint_db = Some((meta.clone(), vec![image.into_chunk().into()]));
+        Ok(meta)
+    }
+}
+
+/// The merged content of a checkpoint.
+#[derive(Default)]
+struct Image {
+    /// Records of entries, by database and key.
+    entries: BTreeMap<(u8, Vec<u8>), Vec<u8>>,
+    removed: BTreeSet<(u8, Vec<u8>)>,
+    metadata: Vec<u8>,
+    expected_entries: u64,
+}
+
+impl Image {
+    /// Adds the shards' chunks.
+    fn add_chunks(
+        &mut self,
+        chunks: &[Bytes],
+        inherited: &mut Vec<InheritedRange>,
+    ) -> io::Result<()> {
+        for chunk in chunks {
+            each_record(chunk, |record, bytes| match record {
+                Record::Entry(entry) => {
+                    let key = (entry.db, entry.key.to_vec());
+                    let before = self.entries.insert(key, bytes.to_vec());
+                    assert!(before.is_none(), "an entry was captured twice");
+                }
+                Record::Removed { db, key } => {
+                    self.removed.insert((*db, key.to_vec()));
+                }
+                Record::Inherited(range) => inherited.push(*range),
+                other => {
+                    if let Record::Database { entries, .. } = other {
+                        self.expected_entries += entries;
+                    }
+                    self.metadata.extend_from_slice(bytes);
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the previous checkpoint's entries that still apply.
+    fn inherit(&mut self, chunks: &[Bytes], inherited: &[InheritedRange]) -> io::Result<()> {
+        for chunk in chunks {
+            each_record(chunk, |record, bytes| {
+                let Record::Entry(entry) = record else {
+                    return;
+                };
+                let (key, slot) = ((entry.db, entry.key.to_vec()), slot_of(entry.key));
+                let covers = |range: &InheritedRange| {
+                    range.databases >> entry.db & 1 == 1
+                        && (range.slot_first..range.slot_end).contains(&slot)
+                };
+                if inherited.iter().any(covers) && !self.removed.contains(&key) {
+                    self.entries.entry(key).or_insert_with(|| bytes.to_vec());
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn into_chunk(self) -> Vec<u8> {
+        let mut chunk = Vec::new();
+        start_chunk(&mut chunk);
+        chunk.extend(self.metadata);
+        chunk.extend(self.entries.into_values().flatten());
+        chunk
+    }
+}
+
+impl Drop for PendingCheckpoint {
+    fn drop(&mut self) {
+        self.busy.is_busy.store(false, Ordering::Release);
+        self.busy.wakers.lock().drain(..).for_each(Waker::wake);
+    }
+}
+
+async fn disk_delay(us_max: u64) {
+    sim::Sleep::new(Duration::from_micros(20 + sim::below(us_max))).await;
+}
+
+fn digest_of(chunks: &[Bytes]) -> io::Result<Digest> {
+    let mut digest = Digest::default();
+    for chunk in chunks {
+        each_record(chunk, |record, _| match record {
+            Record::Entry(entry) => digest += entry.digest(),
+            Record::Catalog(image) => digest += Digest::of_catalog(image),
+            _ => {}
+        })?;
+    }
+    Ok(digest)
+}
+
+fn each_record(chunk: &[u8], mut visit: impl FnMut(&Record<'_>, &[u8])) -> io::Result<()> {
+    let corrupt = |error: crate::data::value::ImageError| io::Error::other(error.0.to_string());
+    let mut reader = ChunkReader::new(chunk).map_err(corrupt)?;
+    while let Some((record, bytes)) = reader.next_record().map_err(corrupt)? {
+        visit(&record, bytes);
+    }
+    Ok(())
+}
+
+/// The part of an image that shard `shard` of `shards` gets, as one chunk.
+fn part_of(chunks: &[Bytes], shard: usize, shards: usize) -> io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    start_chunk(&mut part);
+    for chunk in chunks {
+        each_record(chunk, |record, bytes| {
+            let wanted = match record {
+                Record::Entry(entry) => shard_of(slot_of(entry.key), shards) == shard,
+                _ => true,
+            };
+            if wanted {
+                part.extend_from_slice(bytes);
+            }
+        })?;
+    }
+    Ok(part)
+}
+
+impl Store {
+    /// Returns an empty store, for callers outside a simulation.
+    ///
+    /// # Errors
+    /// None.
+    pub fn open(_dir: &Path) -> Result<Store, Fatal> {
+        Ok(Store::on(Arc::default()))
+    }
+
+    /// The store on this disk.
+    pub fn on(checkpoint_db: Arc<CheckpointDb>) -> Store {
+        let busy = Arc::default();
+        Store {
+            checkpoint_db,
+            busy,
+        }
+    }
+
+    /// # Errors
+    /// The image is corrupt.
+    pub fn load<S>(
+        &self,
+        shards: usize,
+        sink: impl Fn(usize) -> S + Sync,
+        _progress: impl Fn(u64, u64) + Sync,
+    ) -> Result<Option<CheckpointMeta>, Fatal>
+    where
+        S: FnMut(Vec<u8>) -> Result<(), Fatal>,
+    {
+        let Some((meta, chunks)) = self.checkpoint_db.0.lock().clone() else {
+            return Ok(None);
+        };
+        for shard in 0..shards {
+            let part = part_of(&chunks, shard, shards);
+            let part = part.map_err(|error| Fatal::Corrupt {
+                what: error.to_string(),
+            })?;
+            sink(shard)(part)?;
+        }
+        Ok(Some(meta))
+    }
+
+    /// The model has no size.
+    pub fn ran_out_of_space(&self) -> bool {
+        false
+    }
+
+    /// The model has no rows.
+    pub fn allow_packs(&self) {}
+
+    /// # Errors
+    /// `WouldBlock` while another is being written.
+    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+        self.start_with(origin, false)
+    }
+
+    fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+        if self.busy.is_busy.swap(true, Ordering::AcqRel) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let newest = self
+            .newest()
+            .filter(|newest| !received && newest.allows_layer());
+        Ok(Writer(Arc::new(PendingCheckpoint {
+            origin,
+            received,
+            since: newest.map(|newest| newest.origin.index),
+            chunks: Mutex::default(),
+            is_ahead_of_log: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            checkpoint_db: self.checkpoint_db.clone(),
+            busy: self.busy.clone(),
+        })))
+    }
+
+    /// Resolves when no checkpoint is being written.
+    pub async fn idle(&self) {
+        poll_fn(|context| {
+            if !self.busy.is_busy.load(Ordering::Acquire) {
+                return Poll::Ready(());
+            }
+            self.busy.wakers.lock().push(context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// The newest complete checkpoint.
+    pub fn newest(&self) -> Option<CheckpointMeta> {
+        let checkpoint_db = self.checkpoint_db.0.lock();
+        checkpoint_db.as_ref().map(|(meta, _)| meta.clone())
+    }
+
+    /// The newest checkpoint with its content.
+    pub fn export(&self) -> Option<(CheckpointMeta, Export)> {
+        let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
+        let digest = digest_of(&chunks).ok()?;
+        let mut frames = vec![Bytes::copy_from_slice(&digest.to_bytes())];
+        frames.extend(chunks);
+        let frames = frames.into_iter();
+        Some((meta, Export { frames }))
+    }
+
+    /// # Errors
+    /// `WouldBlock` while another is being written.
+    pub fn import(&self, origin: Origin) -> io::Result<Import> {
+        let writer = self.start_with(origin, true)?;
+        Ok(Import { writer })
+    }
+
+    /// # Errors
+    /// There is no checkpoint, or it is corrupt.
+    pub fn snapshot_reader(&self, shards: usize) -> io::Result<SnapshotReader> {
+        let checkpoint_db = self.checkpoint_db.0.lock().clone();
+        let none = || io::Error::other("there is no checkpoint to read");
+        let (_, chunks) = checkpoint_db.ok_or_else(none)?;
+        let parts = (0..shards).map(|shard| part_of(&chunks, shard, shards));
+        Ok(SnapshotReader::from_chunks(
+            parts.collect::<io::Result<_>>()?,
+        ))
+    }
+}
+
+/// A checkpoint's content.
+pub struct CheckpointScan {
+    index: u64,
+    chunks: Vec<Vec<u8>>,
+}
+
+impl Store {
+    /// The newest checkpoint's content.
+    pub fn scan(&self) -> Option<CheckpointScan> {
+        let (meta, chunks) = self.checkpoint_db.0.lock().clone()?;
+        Some(CheckpointScan {
+            index: meta.origin.index,
+            chunks: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
+        })
+    }
+}
+
+impl CheckpointScan {
+    /// The checkpoint's log index.
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// # Errors
+    /// Any error from `sink`.
+    pub fn read(self, sink: impl FnMut(Vec<u8>) -> Result<(), Fatal> + Send) -> Result<(), Fatal> {
+        self.chunks.into_iter().try_for_each(sink)
+    }
+}
+
+/// A stream of a checkpoint's digest, then its chunks.
+pub struct Export {
+    frames: std::vec::IntoIter<Bytes>,
+}
+
+impl Stream for Export {
+    type Item = io::Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Poll::Ready(self.frames.next().map(Ok))
+    }
+}
+
+/// A checkpoint that is being received.
+pub struct Import {
+    writer: Writer,
+}
+
+impl Import {
+    /// # Errors
+    /// The content does not match the sender's digest.
+    pub async fn receive_all(
+        &mut self,
+        mut frames: impl Stream<Item = io::Result<Bytes>> + Unpin,
+    ) -> io::Result<()> {
+        let early = || io::Error::from(io::ErrorKind::UnexpectedEof);
+        let announced = frames.next().await.ok_or_else(early)??;
+        while let Some(frame) = frames.next().await {
+            disk_delay(300).await;
+            Device::Checkpoints.writable().await?;
+            self.writer.0.chunks.lock().push(frame?);
+        }
+        let digest = digest_of(&self.writer.0.chunks.lock())?;
+        if digest.to_bytes()[..] != announced[..] {
+            return Err(early());
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// The received data is corrupt.
+    pub async fn finish(self) -> io::Result<CheckpointMeta> {
+        self.writer.finish().await
+    }
+}
+
+/// A checkpoint that is being written.
+pub struct Writer(Arc<PendingCheckpoint>);
+
+/// Submits chunks to a [`Writer`].
+#[derive(Clone)]
+pub struct ChunkSink(std::sync::Weak<PendingCheckpoint>);
+
+impl Writer {
+    pub fn sink(&self) -> ChunkSink {
+        ChunkSink(Arc::downgrade(&self.0))
+    }
+
+    pub fn mark_ahead_of_log(&self) {
+        self.0.is_ahead_of_log.store(true, Ordering::Relaxed);
+    }
+
+    /// # Errors
+    /// A chunk is corrupt, or the disk is full.
+    pub async fn finish(self) -> io::Result<CheckpointMeta> {
+        disk_delay(20_000).await;
+        match self.0.received {
+            true => Device::Checkpoints.healthy().await,
+            false => Device::Checkpoints.writable().await?,
+        }
+        self.0.ended.store(true, Ordering::Relaxed);
+        let chunks = std::mem::take(&mut *self.0.chunks.lock());
+        let meta = self.0.publish(&chunks)?;
+        // A crash during this delay leaves the checkpoint complete but unacknowledged.
+        disk_delay(500).await;
+        Ok(meta)
+    }
+
+    pub fn abort(self) {}
+}
+
+impl ChunkSink {
+    /// The previous checkpoint's log index, if this one may be incremental.
+    pub fn since(&self) -> Option<u64> {
+        self.0.upgrade()?.since
+    }
+
+    /// # Errors
+    /// [`PutError::Failed`] if the checkpoint was aborted.
+    pub fn try_put(&self, chunk: Vec<u8>) -> Result<(), PutError> {
+        match self.0.upgrade() {
+            Some(pending) if !pending.ended.load(Ordering::Relaxed) => {
+                pending.chunks.lock().push(chunk.into());
+                Ok(())
+            }
+            _ => Err(PutError::Failed(io::Error::other(
+                "the checkpoint was aborted",
+            ))),
+        }
+    }
+
+    pub async fn wait_for_capacity(&self, _bytes: usize) {}
+
+    /// # Errors
+    /// As [`ChunkSink::try_put`].
+    pub async fn put(&self, chunk: Vec<u8>) -> io::Result<()> {
+        match self.try_put(chunk) {
+            Err(PutError::Failed(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+}

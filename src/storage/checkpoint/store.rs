@@ -1,0 +1,294 @@
+//! The store of checkpoints, and its thread.
+
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Poll, Waker};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use crate::base::disk;
+use crate::base::error::Fatal;
+use crate::base::limits::CHECKPOINT_REOPEN_MS;
+use crate::base::sync::Mutex;
+use crate::data::value::Digest;
+use crate::rt::cross_thread;
+
+use super::database::CheckpointDb;
+use super::meta::{CheckpointMeta, Origin};
+use super::queue::{Queue, Work};
+use super::run_writer::RunWriter;
+use super::writer::Writer;
+
+/// A node's checkpoints. Thread-safe; only one checkpoint is written at a time.
+pub struct Store {
+    checkpoint_db: Arc<CheckpointDb>,
+    jobs: Option<Sender<Job>>,
+    busy: Arc<Busy>,
+    /// The queue of the checkpoint being written, if any.
+    current: Mutex<Weak<Queue>>,
+    packs: AtomicBool,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Job {
+    origin: Origin,
+    received: bool,
+    packs: bool,
+    queue: Arc<Queue>,
+}
+
+/// Tracks whether a checkpoint is being written or cleaned up, and the tasks waiting for that to end.
+#[derive(Default)]
+struct Busy {
+    is_busy: AtomicBool,
+    /// The last checkpoint did not fit on the disk.
+    ran_out_of_space: AtomicBool,
+    wakers: Mutex<Vec<Waker>>,
+}
+
+impl Busy {
+    fn end(&self) {
+        self.is_busy.store(false, Ordering::Release);
+        self.wakers.lock().drain(..).for_each(Waker::wake);
+    }
+}
+
+impl Store {
+    /// Opens or creates the store in `dir`, deletes unfinished checkpoints and starts the thread. Blocks.
+    ///
+    /// # Errors
+    /// `dir` is unusable or locked, or its manifest is corrupt or references a missing image.
+    pub fn open(dir: &Path) -> Result<Store, Fatal> {
+        let checkpoint_db = Arc::new(CheckpointDb::open(dir)?);
+        let generation = checkpoint_db.newest().map_or(0, |meta| meta.generation);
+        let busy = Arc::<Busy>::default();
+        let (jobs, queue) = bounded(1);
+        let thread = {
+            let (checkpoint_db, busy) = (checkpoint_db.clone(), busy.clone());
+            std::thread::Builder::new()
+                .name("checkpoint".into())
+                .spawn(move || run_jobs(&checkpoint_db, generation, &queue, &busy))
+                .map_err(|error| Fatal::io("starting a thread for", dir, error))?
+        };
+        Ok(Store {
+            checkpoint_db,
+            jobs: Some(jobs),
+            busy,
+            current: Mutex::default(),
+            packs: AtomicBool::new(false),
+            thread: Some(thread),
+        })
+    }
+
+    /// Enables packs (`row.rs`) in future bases. A release of cluster version 1 cannot read them.
+    pub fn allow_packs(&self) {
+        self.packs.store(true, Ordering::Relaxed);
+    }
+
+    /// Starts a checkpoint of the state at `origin`. Does not block.
+    ///
+    /// # Errors
+    /// `WouldBlock` while another is being written or cleaned up.
+    pub fn start(&self, origin: Origin) -> io::Result<Writer> {
+        self.start_with(origin, false)
+    }
+
+    /// Like [`Store::start`]. `received` is true if the content comes from another node.
+    pub(super) fn start_with(&self, origin: Origin, received: bool) -> io::Result<Writer> {
+        if self.busy.is_busy.swap(true, Ordering::AcqRel) {
+            let reason = "another checkpoint is being written";
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, reason));
+        }
+        // A received checkpoint is always a full base.
+        let newest = self
+            .newest()
+            .filter(|newest| !received && newest.allows_layer());
+        let queue = Arc::new(Queue::new(newest.map(|newest| newest.origin.index)));
+        let job = Job {
+            origin,
+            received,
+            packs: queue.since().is_none() && self.packs.load(Ordering::Relaxed),
+            queue: queue.clone(),
+        };
+        // The thread clears `busy` only when it is about to wait for the next job: the channel is empty.
+        if let Some(jobs) = &self.jobs
+            && jobs.try_send(job).is_ok()
+        {
+            let mut current = self.current.lock();
+            *current = Arc::downgrade(&queue);
+            return Ok(Writer::new(queue));
+        }
+        Err(io::Error::other("the checkpoint thread has exited"))
+    }
+
+    /// Resolves when no checkpoint is being written or cleaned up. Another task may then start one first. Cancel-safe.
+    pub async fn idle(&self) {
+        let idle = poll_fn(|context| {
+            let mut waiting = self.busy.wakers.lock();
+            // Check under the lock, so that the wakeup from `Busy::end` cannot be missed.
+            if !self.busy.is_busy.load(Ordering::Acquire) {
+                return Poll::Ready(());
+            }
+            if !waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+                waiting.push(context.waker().clone());
+            }
+            Poll::Pending
+        });
+        cross_thread(idle).await;
+    }
+
+    /// Whether the last checkpoint failed because the disk was full.
+    pub fn ran_out_of_space(&self) -> bool {
+        self.busy.ran_out_of_space.load(Ordering::Relaxed)
+    }
+
+    /// The newest complete checkpoint.
+    pub fn newest(&self) -> Option<CheckpointMeta> {
+        self.checkpoint_db.newest()
+    }
+
+    pub(super) fn checkpoint_db(&self) -> &Arc<CheckpointDb> {
+        &self.checkpoint_db
+    }
+}
+
+/// Aborts the current checkpoint and joins the thread, which releases the directory.
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.jobs = None;
+        let current = self.current.lock();
+        if let Some(queue) = current.upgrade() {
+            queue.abort();
+        }
+        drop(current);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The checkpoint thread: runs one job at a time until the store is dropped.
+fn run_jobs(checkpoint_db: &CheckpointDb, generation: u64, jobs: &Receiver<Job>, busy: &Busy) {
+    for generation in generation + 1.. {
+        let Some(job) = next_job(checkpoint_db, jobs) else {
+            return;
+        };
+        // Releases all waiters, even on a panic.
+        let _guard = JobGuard {
+            queue: &job.queue,
+            busy,
+        };
+        let result = write(checkpoint_db, &job, generation);
+        let is_full = result.as_ref().is_err_and(disk::is_full);
+        busy.ran_out_of_space.store(is_full, Ordering::Relaxed);
+        if let Err(error) = result {
+            // The node retries local checkpoints on a full disk, and logs the first failure.
+            if !is_full || job.received {
+                tracing::warn!(%error, "cannot write the checkpoint; keeping the previous one");
+            }
+            job.queue.fail(&error);
+            checkpoint_db.discard();
+        }
+        if let Err(error) = checkpoint_db.sweep() {
+            tracing::warn!(%error, "cannot remove a superseded checkpoint");
+            checkpoint_db.discard();
+        }
+    }
+}
+
+/// Waits for a job, and meanwhile reopens a database that failed: followers may need its checkpoint.
+fn next_job(checkpoint_db: &CheckpointDb, jobs: &Receiver<Job>) -> Option<Job> {
+    while checkpoint_db.is_closed() {
+        match jobs.recv_timeout(Duration::from_millis(CHECKPOINT_REOPEN_MS)) {
+            Ok(job) => return Some(job),
+            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) => checkpoint_db
+                .sweep()
+                .unwrap_or_else(|_| checkpoint_db.discard()),
+        }
+    }
+    jobs.recv().ok()
+}
+
+struct JobGuard<'j> {
+    queue: &'j Queue,
+    busy: &'j Busy,
+}
+
+impl Drop for JobGuard<'_> {
+    fn drop(&mut self) {
+        self.queue
+            .fail(&io::Error::other("the checkpoint was aborted"));
+        self.busy.end();
+    }
+}
+
+/// Writes one checkpoint and publishes it in the manifest.
+fn write(checkpoint_db: &CheckpointDb, job: &Job, generation: u64) -> io::Result<()> {
+    let (database, image) = checkpoint_db.create_image(generation)?;
+    let mut run_writer = RunWriter::new(&image, generation, job.packs);
+    let outcome = loop {
+        match job.queue.take() {
+            Work::Chunk(chunk) => run_writer.chunk(chunk)?,
+            Work::Seal(seal) => {
+                let sealed = sync_and_verify(&mut run_writer, seal.digest);
+                let failure = clone_error(&sealed);
+                // A caller that dropped the receiver also aborts the checkpoint.
+                let _ = seal.outcome.send(sealed);
+                failure.map_or(Ok(()), Err)?;
+            }
+            Work::Finish(outcome) => break outcome,
+            Work::Abort => return Ok(()),
+        }
+    };
+    let runs_written = run_writer.complete();
+    drop(run_writer);
+    let result = runs_written.and_then(|runs_written| {
+        let is_ahead_of_log = job.received || job.queue.is_ahead_of_log();
+        let origin = (job.origin.clone(), is_ahead_of_log);
+        let mut result = checkpoint_db.publish(
+            (&database, &image),
+            origin,
+            job.queue.since(),
+            runs_written.clone(),
+        );
+        drop((database, image));
+        // Raft has accepted a received checkpoint by now: an error would stop the node until a restart.
+        if let (Err(error), true) = (&result, job.received) {
+            tracing::error!(%error, "cannot publish the received checkpoint; retrying");
+            while result.is_err() && !job.queue.is_aborted() {
+                std::thread::sleep(Duration::from_millis(CHECKPOINT_REOPEN_MS));
+                result = checkpoint_db.republish(job.origin.clone(), runs_written.clone());
+            }
+        }
+        result
+    });
+    let failure = clone_error(&result);
+    let _ = outcome.send(result);
+    failure.map_or(Ok(()), Err)
+}
+
+/// Makes the rows durable and verifies them against the sender's digest.
+fn sync_and_verify(run_writer: &mut RunWriter<'_>, digest: Digest) -> io::Result<()> {
+    let runs_written = run_writer.complete()?;
+    if runs_written.digest == digest {
+        return Ok(());
+    }
+    let message = format!(
+        "the received checkpoint has {} entries with digest {}, expected {} with {digest}",
+        runs_written.digest.entries(),
+        runs_written.digest,
+        digest.entries()
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+fn clone_error<T>(result: &io::Result<T>) -> Option<io::Error> {
+    let error = result.as_ref().err()?;
+    Some(io::Error::new(error.kind(), error.to_string()))
+}

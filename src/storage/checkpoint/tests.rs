@@ -1,0 +1,599 @@
+//! Tests of the checkpoint store against a model: a map by database and key.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::SystemTime;
+
+use fjall::{Database, KeyspaceCreateOptions, PersistMode};
+use futures::{FutureExt, StreamExt};
+
+use crate::base::error::Fatal;
+use crate::base::slot::{shard_of, slot_of, slots_of};
+use crate::base::sync::block_on;
+use crate::data::value::chunk::{
+    ChunkReader, InheritedRange, Record, put_database, put_entry, put_inherited, put_removed,
+    put_tombstones, start_chunk,
+};
+use crate::data::value::{Text, Value};
+
+use super::*;
+
+pub(super) type Model = BTreeMap<(u8, Vec<u8>), (Vec<u8>, u64, u64)>;
+
+pub(super) fn origin(index: u64) -> Origin {
+    Origin {
+        term: 2,
+        leader: 1,
+        index,
+        membership: b"one voter".to_vec(),
+        seed: 11,
+    }
+}
+
+fn image_of(value: &[u8]) -> Vec<u8> {
+    let mut image = Vec::new();
+    Value::String(Text::value(value)).write_image(&mut image);
+    image
+}
+
+/// Builds entries of all sizes, including multi-row values, overlong keys and an empty entry.
+pub(super) fn model(seed: u64, entries: u64) -> Model {
+    let mut model = Model::new();
+    for n in 0..entries {
+        let value = format!("value {n} of {seed}").repeat((n % 7) as usize);
+        let content = (image_of(value.as_bytes()), n % 3 * 1000, n << 24);
+        model.insert(((n % 2) as u8, format!("key:{n}").into_bytes()), content);
+    }
+    let mut add = |key: Vec<u8>, length: usize| {
+        let value: Vec<u8> = (0..length).map(|n| (n as u64 * seed / 7) as u8).collect();
+        model.insert((9, key), (image_of(&value), 0, 1));
+    };
+    add(b"".to_vec(), 0);
+    add(b"large".to_vec(), 3_500_000);
+    add(b"at the edge".to_vec(), 1024 * 1024);
+    for n in 0..3 {
+        add([&vec![b'k'; 70_000][..], &[n]].concat(), 10);
+    }
+    add(vec![0xff; 2_000_000], 2_000_000);
+    model
+}
+
+/// The previous checkpoint's content, and the databases that inherit from it.
+#[derive(Clone, Copy)]
+pub(super) struct Previous<'m> {
+    pub model: &'m Model,
+    pub databases: u16,
+}
+
+impl Previous<'_> {
+    fn is_inherited(&self, db: u8) -> bool {
+        self.databases >> db & 1 == 1
+    }
+}
+
+/// Writes `model` from one thread per shard: all of it, or only its differences from `previous`.
+pub(super) fn feed(writer: &Writer, model: &Model, previous: Option<Previous<'_>>, shards: usize) {
+    std::thread::scope(|scope| {
+        for shard in 0..shards {
+            let sink = writer.sink();
+            scope.spawn(move || {
+                let mut chunk = Vec::new();
+                start_chunk(&mut chunk);
+                let owned = |key: &[u8]| shard_of(slot_of(key), shards) == shard;
+                for db in 0..16 {
+                    let of_db = model.keys().filter(|(at, key)| *at == db && owned(key));
+                    put_database(&mut chunk, db, of_db.count() as u64, 7);
+                }
+                let tombstones: Vec<u64> = (0..256)
+                    .map(|slot| (shard_of(slot, shards) == shard) as u64 * slot as u64)
+                    .collect();
+                put_tombstones(&mut chunk, 3, 0, &tombstones);
+                if let Some(previous) = previous {
+                    put_changes(&mut chunk, previous, model, (shard, shards));
+                }
+                let is_unchanged = |db: u8, key: &Vec<u8>, content: &(Vec<u8>, u64, u64)| {
+                    let previous = previous.filter(|previous| previous.is_inherited(db));
+                    let before =
+                        previous.and_then(|previous| previous.model.get(&(db, key.clone())));
+                    before == Some(content)
+                };
+                for ((db, key), content) in model {
+                    if !owned(key) || is_unchanged(*db, key, content) {
+                        continue;
+                    }
+                    let (image, expires_at_ms, version) = content;
+                    start_chunk(&mut chunk);
+                    let value = Value::read_image(&mut crate::data::value::ImageReader::new(image))
+                        .unwrap();
+                    put_entry(&mut chunk, *db, key, *expires_at_ms, *version, value.view());
+                    if chunk.len() > 3000 {
+                        block_on(sink.put(std::mem::take(&mut chunk))).unwrap();
+                    }
+                }
+                if !chunk.is_empty() {
+                    block_on(sink.put(chunk)).unwrap();
+                }
+            });
+        }
+    });
+}
+
+/// Writes the inherited ranges and the removed keys. Some of these keys are recreated by later entries.
+fn put_changes(
+    chunk: &mut Vec<u8>,
+    previous: Previous<'_>,
+    model: &Model,
+    sharding: (usize, usize),
+) {
+    for slots in slots_of(sharding.0, sharding.1) {
+        let range = InheritedRange {
+            databases: previous.databases,
+            slot_first: slots.start,
+            slot_end: slots.end,
+        };
+        put_inherited(chunk, range);
+    }
+    for (number, ((db, key), before)) in previous.model.iter().enumerate() {
+        let now = model.get(&(*db, key.clone()));
+        let recreated = now.is_some_and(|now| now != before) && number % 2 == 0;
+        if shard_of(slot_of(key), sharding.1) == sharding.0
+            && previous.is_inherited(*db)
+            && (now.is_none() || recreated)
+        {
+            put_removed(chunk, *db, key);
+        }
+    }
+}
+
+/// Starts a checkpoint once the previous one is cleaned up.
+pub(super) fn start_checkpoint(store: &Store, index: u64) -> Writer {
+    loop {
+        match store.start(origin(index)) {
+            Ok(writer) => return writer,
+            Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
+        }
+        std::thread::yield_now();
+    }
+}
+
+pub(super) fn write(store: &Store, index: u64, model: &Model, shards: usize) -> CheckpointMeta {
+    let writer = start_checkpoint(store, index);
+    feed(&writer, model, None, shards);
+    block_on(writer.finish()).unwrap()
+}
+
+/// Loads for `shards` shards and checks that each key comes once, to its shard.
+pub(super) fn load(store: &Store, shards: usize) -> Result<Option<(CheckpointMeta, Model)>, Fatal> {
+    let all = Mutex::new(Model::new());
+    let tombstones = Mutex::new(BTreeMap::new());
+    let last = Mutex::new((0, 0));
+    let loaded = store.load(
+        shards,
+        |shard| {
+            let (all, tombstones) = (&all, &tombstones);
+            move |chunk: Vec<u8>| {
+                let mut reader = ChunkReader::new(&chunk).unwrap();
+                while let Some((record, _)) = reader.next_record().unwrap() {
+                    match record {
+                        Record::Entry(entry) => {
+                            assert_eq!(shard_of(slot_of(entry.key), shards), shard);
+                            let content =
+                                (entry.value.to_vec(), entry.expires_at_ms, entry.version);
+                            let key = (entry.db, entry.key.to_vec());
+                            let before = all.lock().unwrap().insert(key, content);
+                            assert!(before.is_none());
+                        }
+                        Record::Tombstones(tombs) => {
+                            assert_eq!(tombs.db, 3);
+                            let owned = tombs
+                                .iter()
+                                .filter(|(slot, _)| shard_of(*slot, shards) == shard);
+                            tombstones.lock().unwrap().extend(owned);
+                        }
+                        Record::Database {
+                            cleared_version, ..
+                        } => assert_eq!(cleared_version, 7),
+                        _ => panic!("none was written"),
+                    }
+                }
+                Ok(())
+            }
+        },
+        |entries, of| *last.lock().unwrap() = (entries, of),
+    )?;
+    let Some(loaded) = loaded else {
+        return Ok(None);
+    };
+    let all = all.into_inner().unwrap();
+    let expected: BTreeMap<u16, u64> = (1..256).map(|slot| (slot, slot as u64)).collect();
+    assert_eq!(tombstones.into_inner().unwrap(), expected);
+    assert_eq!(loaded.entries, all.len() as u64);
+    let (entries, of) = *last.lock().unwrap();
+    assert_eq!((entries, of), (all.len() as u64, all.len() as u64));
+    Ok(Some((loaded, all)))
+}
+
+/// Empty if the store has just removed `dir`, as it does with a replaced image.
+fn entries_of(dir: &Path) -> Vec<std::fs::DirEntry> {
+    match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        entries => entries.unwrap().flatten().collect(),
+    }
+}
+
+pub(super) fn copy(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in entries_of(from) {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy(&entry.path(), &target);
+        } else {
+            // A file deleted meanwhile stays missing, as it would after a crash.
+            let _ = std::fs::copy(entry.path(), target);
+        }
+    }
+}
+
+/// Every file below `dir` with its length and when it was last written.
+fn file_stats(dir: &Path) -> Vec<(PathBuf, u64, SystemTime)> {
+    let mut found = Vec::new();
+    for entry in entries_of(dir) {
+        match entry.metadata() {
+            Ok(meta) if meta.is_dir() => found.extend(file_stats(&entry.path())),
+            Ok(meta) => found.push((entry.path(), meta.len(), meta.modified().unwrap())),
+            // Deleted since it was listed, so the next listing will differ.
+            Err(_) => {}
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Makes a crash-consistent copy of `from`. Returns `None` if it changed during the copy.
+pub(crate) fn crash_copy(from: &Path, to: &Path) -> Option<PathBuf> {
+    // Remove the leftovers of an earlier attempt.
+    let _ = std::fs::remove_dir_all(to);
+    let before = file_stats(from);
+    copy(from, to);
+    (file_stats(from) == before).then(|| to.to_path_buf())
+}
+
+pub(super) fn images(dir: &Path) -> Vec<String> {
+    let database = Database::builder(dir).open().unwrap();
+    let names = database.list_keyspace_names();
+    let mut names: Vec<String> = names
+        .iter()
+        .map(|name| name.to_string())
+        .filter(|name| name.starts_with("image"))
+        .collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_checkpoint_loads_with_any_number_of_shards() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first, second) = (model(1, 2000), model(2, 3000));
+    {
+        let store = Store::open(dir.path()).unwrap();
+        assert!(store.newest().is_none());
+        assert!(load(&store, 2).unwrap().is_none());
+        write(&store, 5, &first, 1);
+        let meta = write(&store, 77, &second, 3);
+        assert_eq!(meta.origin, origin(77));
+        assert_eq!(store.newest(), Some(meta));
+    }
+    assert_eq!(images(dir.path()), ["image-2"]);
+    let store = Store::open(dir.path()).unwrap();
+    assert_eq!(store.newest().unwrap().origin, origin(77));
+    for shards in [1, 2, 3, 5, 128] {
+        let (loaded, all) = load(&store, shards).unwrap().unwrap();
+        assert!(all == second, "{shards} shards");
+        assert_eq!(Some(loaded), store.newest());
+    }
+}
+
+#[test]
+fn an_unfinished_checkpoint_keeps_the_previous_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first, second) = (model(1, 500), model(2, 2000));
+    let store = Store::open(dir.path()).unwrap();
+    write(&store, 5, &first, 2);
+    let writer = start_checkpoint(&store, 6);
+    assert!(store.start(origin(7)).is_err(), "one at a time");
+    feed(&writer, &second, None, 2);
+    let sink = writer.sink();
+    drop(writer);
+    assert!(block_on(sink.put(vec![1])).is_err());
+    assert_eq!(store.newest().unwrap().origin.index, 5);
+    assert!(load(&store, 2).unwrap().unwrap().1 == first);
+
+    // The same holds if the store is dropped during the write.
+    let writer = start_checkpoint(&store, 8);
+    feed(&writer, &second, None, 2);
+    drop(store);
+    assert!(block_on(writer.finish()).is_err());
+    let store = Store::open(dir.path()).unwrap();
+    assert!(load(&store, 3).unwrap().unwrap().1 == first);
+    drop(store);
+    assert_eq!(images(dir.path()), ["image-1"]);
+}
+
+/// The thread is still creating the image when the store is dropped, so every chunk is still queued.
+#[test]
+fn a_shutdown_after_finish_never_publishes_a_truncated_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let small = |seed| -> Model { model(seed, 50).into_iter().take(50).collect() };
+    let (first, second) = (small(1), small(2));
+    for round in 0..20 {
+        let store = Store::open(dir.path()).unwrap();
+        write(&store, 2 * round + 1, &first, 1);
+        let writer = start_checkpoint(&store, 2 * round + 2);
+        feed(&writer, &second, None, 1);
+        let mut finishing = Box::pin(writer.finish());
+        let early = (&mut finishing).now_or_never();
+        drop(store);
+        let expected = match early.unwrap_or_else(|| block_on(finishing)) {
+            Ok(_) => &second,
+            Err(_) => &first,
+        };
+        let store = Store::open(dir.path()).unwrap();
+        assert!(load(&store, 1).unwrap().unwrap().1 == *expected);
+    }
+}
+
+/// Copies the directory repeatedly while a checkpoint finishes. Each copy must load as the previous checkpoint or, from
+/// some point on, as the new one.
+pub(super) fn check_crash_points(
+    (dir, store): (&Path, &Store),
+    writer: Writer,
+    (first, second): (&Model, &Model),
+) {
+    let copies = tempfile::tempdir().unwrap();
+    let before = store.newest().unwrap().origin.index;
+    let mut crashes = Vec::new();
+    let finishing = std::thread::spawn(move || block_on(writer.finish()).unwrap());
+    for number in 0.. {
+        let done = finishing.is_finished();
+        crashes.extend(crash_copy(dir, &copies.path().join(number.to_string())));
+        if done && !crashes.is_empty() {
+            break;
+        }
+    }
+    let last_index = finishing.join().unwrap().origin.index;
+    // Cleanup continues after `finish` returns. A copy from any point during it is valid.
+    let last = copies.path().join("finished");
+    while crash_copy(dir, &last).is_none() {}
+    crashes.push(last);
+    let mut newest = before;
+    for crash in &crashes {
+        let store = Store::open(crash).unwrap();
+        let (loaded, all) = load(&store, 2).unwrap().unwrap();
+        let index = loaded.origin.index;
+        assert!(index >= newest, "the index never decreases");
+        newest = index;
+        let image = if index == before { first } else { second };
+        assert!(all == *image);
+    }
+    assert_eq!(newest, last_index);
+}
+
+#[test]
+fn a_crash_during_a_write_leaves_one_intact_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first, second) = (model(1, 300), model(2, 3000));
+    let store = Store::open(dir.path()).unwrap();
+    write(&store, 5, &first, 2);
+    let writer = start_checkpoint(&store, 6);
+    feed(&writer, &second, None, 2);
+    check_crash_points((dir.path(), &store), writer, (&first, &second));
+}
+
+/// Modifies an image's rows directly in the storage engine.
+pub(super) fn tamper(dir: &Path, image: &str, change: impl FnOnce(&fjall::Keyspace)) {
+    let database = Database::builder(dir).open().unwrap();
+    let image = database
+        .keyspace(image, KeyspaceCreateOptions::default)
+        .unwrap();
+    change(&image);
+    database.persist(PersistMode::SyncAll).unwrap();
+}
+
+pub(super) fn row_of(image: &fjall::Keyspace, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    image
+        .iter()
+        .map(|row| row.into_inner().unwrap())
+        .find(|(row, _)| row.ends_with(key))
+        .map(|(row, value)| (row.to_vec(), value.to_vec()))
+        .unwrap()
+}
+
+pub(super) fn expect_corrupt(dir: &Path) -> String {
+    let store = Store::open(dir).unwrap();
+    match load(&store, 2) {
+        Err(Fatal::Corrupt { what }) => what,
+        other => panic!(
+            "not refused: {:?}",
+            other.map(|loaded| loaded.map(|it| it.0))
+        ),
+    }
+}
+
+#[test]
+fn a_corrupt_row_fails_the_load_and_is_named() {
+    let original = tempfile::tempdir().unwrap();
+    write(&Store::open(original.path()).unwrap(), 5, &model(1, 300), 2);
+    type Change = fn(&fjall::Keyspace);
+    let changes: [(&str, Change); 6] = [
+        ("key:123\": checksum mismatch", |image| {
+            let (row, mut value) = row_of(image, b"key:123");
+            let last = value.len() - 1;
+            value[last] ^= 1;
+            image.insert(row, value).unwrap();
+        }),
+        ("key:124\": checksum mismatch", |image| {
+            let (row, _) = row_of(image, b"key:124");
+            let (_, value) = row_of(image, b"key:125");
+            image.insert(row, value).unwrap();
+        }),
+        ("key:126\": too short", |image| {
+            let (row, _) = row_of(image, b"key:126");
+            image.insert(row, b"").unwrap();
+        }),
+        ("rows with checksum", |image| {
+            let (row, _) = row_of(image, b"key:127");
+            image.remove(row).unwrap();
+        }),
+        ("preceding part is missing", |image| {
+            let (row, _) = row_of(image, &2u32.to_be_bytes());
+            image.remove(row).unwrap();
+        }),
+        ("preceding parts are missing", |image| {
+            let (row, _) = row_of(image, &3u32.to_be_bytes());
+            image.remove(row).unwrap();
+        }),
+    ];
+    for (expected, change) in changes {
+        let dir = tempfile::tempdir().unwrap();
+        copy(original.path(), dir.path());
+        tamper(dir.path(), "image-1", change);
+        let what = expect_corrupt(dir.path());
+        assert!(
+            what.contains(expected) && what.contains("image-1"),
+            "{what}"
+        );
+    }
+}
+
+#[test]
+fn a_flipped_byte_on_disk_is_never_served() {
+    let original = tempfile::tempdir().unwrap();
+    let content = model(1, 300);
+    write(&Store::open(original.path()).unwrap(), 5, &content, 2);
+    let mut tables = Vec::new();
+    let mut folders = vec![original.path().to_path_buf()];
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).unwrap().flatten() {
+            if entry.path().is_dir() {
+                folders.push(entry.path());
+            } else if entry.path().parent().unwrap().ends_with("tables") {
+                tables.push(entry.path());
+            }
+        }
+    }
+    tables.sort_by_key(|path| std::fs::metadata(path).unwrap().len());
+    let table = tables.pop().unwrap();
+    let length = std::fs::metadata(&table).unwrap().len() as usize;
+    assert!(length > 1_000_000, "the image is in tables");
+    let mut rejected = 0;
+    for step in 0..12 {
+        let dir = tempfile::tempdir().unwrap();
+        copy(original.path(), dir.path());
+        let path = dir
+            .path()
+            .join(table.strip_prefix(original.path()).unwrap());
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[length * step / 12 + 1000] ^= 4;
+        std::fs::write(&path, bytes).unwrap();
+        let loaded = Store::open(dir.path()).and_then(|store| load(&store, 2));
+        match loaded {
+            Err(_) => rejected += 1,
+            // Not every byte of a table matters.
+            Ok(loaded) => assert!(loaded.unwrap().1 == content),
+        }
+    }
+    assert!(rejected > 8, "{rejected} of 12");
+}
+
+#[test]
+fn a_disk_error_fails_only_the_current_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first, second) = (model(1, 300), model(2, 300));
+    let store = Store::open(dir.path()).unwrap();
+    write(&store, 5, &first, 2);
+    // Replace the keyspaces folder with a file, so that creating a keyspace fails.
+    let (folder, aside) = (dir.path().join("keyspaces"), dir.path().join("aside"));
+    std::fs::rename(&folder, &aside).unwrap();
+    std::fs::write(&folder, b"in the way").unwrap();
+    let writer = start_checkpoint(&store, 6);
+    assert!(block_on(writer.finish()).is_err());
+    assert_eq!(store.newest().unwrap().origin.index, 5);
+    std::fs::remove_file(&folder).unwrap();
+    std::fs::rename(&aside, &folder).unwrap();
+    write(&store, 7, &second, 2);
+    assert!(load(&store, 1).unwrap().unwrap().1 == second);
+}
+
+#[test]
+fn a_malformed_or_missing_chunk_fails_the_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    write(&store, 5, &model(1, 10), 1);
+    let writer = start_checkpoint(&store, 6);
+    writer
+        .sink()
+        .try_put(vec![crate::data::value::chunk::CHUNK_VERSION, 99])
+        .unwrap();
+    let error = block_on(writer.finish()).unwrap_err();
+    assert!(error.to_string().contains("unknown record type"), "{error}");
+    let writer = start_checkpoint(&store, 7);
+    let mut chunk = Vec::new();
+    start_chunk(&mut chunk);
+    put_database(&mut chunk, 0, 3, 0);
+    writer.sink().try_put(chunk).unwrap();
+    let error = block_on(writer.finish()).unwrap_err();
+    assert!(
+        error.to_string().contains("captured 0 entries, expected 3"),
+        "{error}"
+    );
+    assert_eq!(store.newest().unwrap().origin.index, 5);
+    write(&store, 8, &model(1, 10), 1);
+}
+
+#[test]
+fn an_export_stays_importable_after_it_is_superseded() {
+    let (dir, follower_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (first, second) = (model(1, 2000), model(2, 2000));
+    let store = Store::open(dir.path()).unwrap();
+    assert!(store.export().is_none());
+    write(&store, 5, &first, 2);
+    let (meta, mut export) = store.export().unwrap();
+    let (_, mut late) = store.export().unwrap();
+    let (_, unread) = store.export().unwrap();
+    let (_, mut partly_read) = store.export().unwrap();
+    assert!(block_on(partly_read.next()).unwrap().is_ok());
+    drop((unread, partly_read));
+    let follower = Store::open(follower_dir.path()).unwrap();
+    let mut import = follower.import(meta.origin.clone()).unwrap();
+    block_on(import.receive(&block_on(export.next()).unwrap().unwrap())).unwrap();
+    // The export continues while newer checkpoints replace its source.
+    for index in 6..9 {
+        write(&store, index, &second, 2);
+    }
+    block_on(import.receive_all(export)).unwrap();
+    let copied = block_on(import.finish()).unwrap();
+    assert_eq!(
+        (copied.entries, &copied.origin),
+        (meta.entries, &meta.origin)
+    );
+    assert!(copied.received && !meta.received);
+    assert!(load(&follower, 2).unwrap().unwrap().1 == first);
+    let mut bytes = 0;
+    while let Some(frame) = block_on(late.next()) {
+        bytes += frame.unwrap().len() as u64;
+    }
+    assert!(bytes > meta.bytes() / 2);
+}
+
+#[test]
+fn a_second_open_of_a_directory_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let Err(Fatal::Setup(what)) = Store::open(dir.path()) else {
+        panic!("opened twice");
+    };
+    assert!(what.contains("in use"));
+    drop(store);
+    Store::open(dir.path()).unwrap();
+}

@@ -1,0 +1,357 @@
+//! The meta store: a few small keys that must be durable before they are used (vote, committed position, manifest, node
+//! id).
+//!
+//! It is a separate fjall database, written by its own thread (fjall blocks) and synced on every write. Reads come from
+//! a copy in memory. To detect lost writes, the write count is stored both in the database and in a `WriteCounter`
+//! file, `DIRECTORY.count`. On a full disk the store uses a `Reserve`, and waits for space once that is exhausted. If a
+//! shortage of space or descriptors poisons fjall anyway, the database is reopened and the write repeated.
+//!
+//! It is not meant for large values or frequent writes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use futures::channel::oneshot;
+
+use crate::base::disk;
+use crate::base::error::Fatal;
+use crate::base::limits;
+use crate::base::sync::Mutex;
+use crate::rt;
+use crate::storage::lsm;
+
+use super::directory;
+use super::reserve::Reserve;
+use super::write_counter::WriteCounter;
+
+type Rows = BTreeMap<String, Vec<u8>>;
+
+/// Key of the row that counts writes.
+const COUNT: &str = "count";
+
+struct Request {
+    key: String,
+    value: Vec<u8>,
+    reply: oneshot::Sender<io::Result<()>>,
+}
+
+/// Handle to the store; usable from any executor. Dropping it waits for the thread.
+pub struct Meta {
+    rows: Arc<Mutex<Rows>>,
+    requests: Option<Sender<Request>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Meta {
+    /// Opens or creates the store in `directory`. Blocks.
+    ///
+    /// # Errors
+    /// `Fatal::Setup` if the directory is unusable or locked. `Fatal::Corrupt` if fjall finds corruption, or has lost
+    /// synced writes.
+    pub fn open(directory: &Path) -> Result<Self, Fatal> {
+        directory::create(directory)?;
+        let failed = |error| lsm::fatal(directory, error);
+        let (database, keyspace) = open_database(directory)?;
+        let mut rows = Rows::new();
+        lsm::guarded(directory, || {
+            for row in keyspace.iter() {
+                let (key, value) = row.into_inner().map_err(failed)?;
+                rows.insert(String::from_utf8_lossy(&key).into_owned(), value.to_vec());
+            }
+            Ok(())
+        })?;
+        let count = rows.remove(COUNT).map_or(0, |row| count_of(&row));
+        let counter_path = directory.with_extension("count");
+        let (write_counter, expected) = WriteCounter::open(&counter_path)
+            .map_err(|error| Fatal::io("opening", &counter_path, error))?;
+        if count < expected {
+            return Err(Fatal::Corrupt {
+                what: format!(
+                    "{}: only {count} of {expected} writes are present",
+                    directory.display()
+                ),
+            });
+        }
+        let writer = Writer {
+            directory: directory.to_owned(),
+            database: Some((database, keyspace)),
+            count,
+            write_counter,
+            reserve: Reserve::open(directory)
+                .map_err(|error| Fatal::io("opening the reserve of", directory, error))?,
+        };
+        let rows = Arc::new(Mutex::new(rows));
+        let (requests, inbox) = bounded(limits::META_REQUESTS_MAX);
+        let thread = std::thread::Builder::new()
+            .name("log-meta".to_owned())
+            .spawn({
+                let rows = rows.clone();
+                move || work(writer, &rows, &inbox)
+            })
+            .map_err(|error| Fatal::io("starting a thread for", directory, error))?;
+        Ok(Meta {
+            rows,
+            requests: Some(requests),
+            thread: Some(thread),
+        })
+    }
+
+    /// The value last written durably under `key`.
+    pub fn get(&self, key: &str) -> Option<Vec<u8>> {
+        self.rows.lock().get(key).cloned()
+    }
+
+    /// Writes and syncs. Puts take effect in call order, even if the future is dropped.
+    ///
+    /// # Errors
+    /// An I/O error, after which every write fails; or `WouldBlock` if the queue is full and this write was not
+    /// accepted.
+    pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
+        let (reply, receiver) = oneshot::channel();
+        let request = Request {
+            key: key.to_owned(),
+            value,
+            reply,
+        };
+        let refused = match self.requests.as_ref().map(|r| r.try_send(request)) {
+            Some(Ok(())) => None,
+            Some(Err(TrySendError::Full(_))) => Some(io::ErrorKind::WouldBlock.into()),
+            Some(Err(TrySendError::Disconnected(_))) | None => Some(thread_exited()),
+        };
+        async move {
+            match refused {
+                Some(error) => Err(error),
+                None => rt::file::receive_from_thread(receiver)
+                    .await
+                    .unwrap_or_else(|| Err(thread_exited())),
+            }
+        }
+    }
+}
+
+impl Drop for Meta {
+    fn drop(&mut self) {
+        self.requests = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic in the thread has already failed the pending writes.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn thread_exited() -> io::Error {
+    io::Error::other("the meta store thread has exited")
+}
+
+fn open_database(directory: &Path) -> Result<(Database, Keyspace), Fatal> {
+    let database = lsm::open(directory, |builder| builder.worker_threads(1))?;
+    let keyspace = database
+        .keyspace("meta", KeyspaceCreateOptions::default)
+        .map_err(|error| lsm::fatal(directory, error))?;
+    Ok((database, keyspace))
+}
+
+/// Decodes the count row. A wrong length, which is never written, reads as 0.
+fn count_of(row: &[u8]) -> u64 {
+    row.try_into().map_or(0, u64::from_le_bytes)
+}
+
+/// The state of the store's thread.
+struct Writer {
+    directory: PathBuf,
+    /// `None` from a failure until it is reopened.
+    database: Option<(Database, Keyspace)>,
+    /// The number of writes so far.
+    count: u64,
+    write_counter: WriteCounter,
+    reserve: Reserve,
+}
+
+impl Writer {
+    /// Writes and syncs `requests`. After an error for which [`disk::is_shortage`] holds, it may be called again.
+    fn write(&mut self, requests: &[Request]) -> io::Result<()> {
+        if !self.reserve.release() {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        // A failed background flush has lost nothing, since every write is synced.
+        let is_healthy =
+            |(database, _): &(Database, _)| database.persist(PersistMode::Buffer).is_ok();
+        let (database, keyspace) = match self.database.take().filter(is_healthy) {
+            Some(open) => open,
+            None => self.reopen()?,
+        };
+        let count = self.count + requests.len() as u64;
+        let mut batch = database.batch().durability(Some(PersistMode::SyncAll));
+        for request in requests {
+            batch.insert(&keyspace, request.key.as_str(), request.value.as_slice());
+        }
+        batch.insert(&keyspace, COUNT, count.to_le_bytes());
+        batch.commit().map_err(lsm::io_error)?;
+        (self.database, self.count) = (Some((database, keyspace)), count);
+        if let Err(error) = self.write_counter.record(count) {
+            // Not fatal: the data itself is on disk.
+            tracing::warn!("cannot write the meta store's write counter: {error}");
+        }
+        // Tried again before the next write.
+        let _ = self.reserve.refill();
+        Ok(())
+    }
+
+    fn reopen(&self) -> io::Result<(Database, Keyspace)> {
+        let (database, keyspace) = open_database(&self.directory).map_err(lsm::reopen_error)?;
+        let row = keyspace.get(COUNT).map_err(lsm::io_error)?;
+        match row.map_or(0, |row| count_of(&row)) >= self.count {
+            true => Ok((database, keyspace)),
+            false => Err(io::Error::other("synced writes are missing from the disk")),
+        }
+    }
+
+    /// As [`Writer::write`], and waits out a shortage, collecting requests meanwhile. `None` if the store was dropped.
+    fn write_or_wait(
+        &mut self,
+        inbox: &Receiver<Request>,
+        requests: &mut Vec<Request>,
+    ) -> Option<io::Result<()>> {
+        let mut is_logged = false;
+        loop {
+            let error = match self.write(requests) {
+                Err(error) if disk::is_shortage(&error) => error,
+                result => return Some(result),
+            };
+            match (
+                std::mem::replace(&mut is_logged, true),
+                disk::is_full(&error),
+            ) {
+                (false, true) => tracing::error!("disk full: the meta store is waiting for space"),
+                (false, false) => {
+                    tracing::error!("the meta store is waiting for a file descriptor")
+                }
+                (true, _) => {}
+            }
+            match inbox.recv_timeout(Duration::from_millis(limits::LOG_FREE_SPACE_POLL_MS)) {
+                Ok(request) if requests.len() < limits::META_REQUESTS_MAX => requests.push(request),
+                Ok(request) => drop(request.reply.send(Err(io::ErrorKind::WouldBlock.into()))),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+    }
+}
+
+fn work(mut writer: Writer, rows: &Mutex<Rows>, inbox: &Receiver<Request>) {
+    let mut poison: Option<String> = None;
+    // An upgraded directory has no reserve yet. A failure is retried before the next write.
+    let _ = writer.reserve.refill();
+    while let Ok(first) = inbox.recv() {
+        let mut requests = vec![first];
+        requests.extend(inbox.try_iter().take(limits::META_REQUESTS_MAX));
+        if poison.is_none() {
+            let Some(result) = writer.write_or_wait(inbox, &mut requests) else {
+                return;
+            };
+            poison = result.err().map(|error| {
+                tracing::error!("cannot write the meta store: {error}");
+                error.to_string()
+            });
+        }
+        for request in requests {
+            let result = match &poison {
+                Some(text) => Err(io::Error::other(text.clone())),
+                None => {
+                    rows.lock().insert(request.key, request.value);
+                    Ok(())
+                }
+            };
+            // The caller may have dropped its future.
+            let _ = request.reply.send(result);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::Scratch;
+    use super::*;
+    use crate::rt::file::run_test;
+
+    #[test]
+    fn values_survive_a_reopen() {
+        run_test(async {
+            let scratch = Scratch::new("meta");
+            let directory = scratch.join("meta");
+            let meta = Meta::open(&directory).expect("open");
+            assert_eq!(meta.get("vote"), None);
+            let first = meta.put("vote", b"1".to_vec());
+            meta.put("vote", b"2".to_vec()).await.expect("put");
+            first.await.expect("put");
+            meta.put("node", Vec::new()).await.expect("put");
+            assert_eq!(meta.get("vote").as_deref(), Some(&b"2"[..]));
+            drop(meta);
+            let meta = Meta::open(&directory).expect("open again");
+            assert_eq!(meta.get("vote").as_deref(), Some(&b"2"[..]));
+            assert_eq!(meta.get("node").as_deref(), Some(&b""[..]));
+        });
+    }
+
+    #[test]
+    fn a_second_open_is_refused() {
+        let scratch = Scratch::new("meta-twice");
+        let directory = scratch.join("meta");
+        let meta = Meta::open(&directory).expect("open");
+        assert!(matches!(Meta::open(&directory), Err(Fatal::Setup(_))));
+        drop(meta);
+    }
+
+    /// Flips a bit in each byte of the last write. If that hits the framing, fjall silently returns the older row.
+    #[test]
+    fn a_lost_write_fails_the_open() {
+        run_test(async {
+            let scratch = Scratch::new("meta-lost");
+            let directory = scratch.join("meta");
+            let put = async |value: &str| {
+                let meta = Meta::open(&directory).expect("open");
+                meta.put("vote", value.into()).await.expect("put");
+            };
+            put("older").await;
+            let journal = directory.join("0.jnl");
+            let end_of = |bytes: &[u8]| {
+                bytes
+                    .iter()
+                    .rposition(|byte| *byte != 0)
+                    .map_or(0, |at| at + 1)
+            };
+            let start = end_of(&std::fs::read(&journal).expect("a journal"));
+            put("newer").await;
+            let intact = std::fs::read(&journal).expect("a journal");
+            let mut counted = 0;
+            for at in start..end_of(&intact) {
+                let mut bytes = intact.clone();
+                bytes[at] ^= 1;
+                std::fs::write(&journal, &bytes).expect("a flip");
+                match Meta::open(&directory) {
+                    // The flip may hit an unused byte.
+                    Ok(meta) => assert_eq!(
+                        meta.get("vote").as_deref(),
+                        Some(&b"newer"[..]),
+                        "byte {at}"
+                    ),
+                    Err(refused) => {
+                        let refused = refused.to_string();
+                        counted += usize::from(refused.contains("only 1 of 2 writes are present"));
+                    }
+                }
+                // Restore the journal, which fjall truncates if it looks torn.
+                std::fs::write(&journal, &intact).expect("as it was");
+            }
+            assert!(counted > 0, "the write counter never detected a loss");
+            let meta = Meta::open(&directory).expect("open");
+            assert_eq!(meta.get("vote").as_deref(), Some(&b"newer"[..]));
+        });
+    }
+}

@@ -1,0 +1,343 @@
+//! The replicated log on disk: opaque records, durable in order.
+//!
+//! Two backends implement one trait: [`segment`] (native segment files, the default) and [`rows`] (one fjall row per
+//! record). Payloads are opaque. [`meta`] stores a few small keys that are always synced (vote, committed position,
+//! manifest, node id).
+//!
+//! Invariants:
+//! - `done` callbacks run in append order, on the executor that appended, and outside any borrow,
+//!   so they may call back into the log.
+//! - Nothing is acknowledged after a failed write or sync: the log is poisoned until the process restarts and reads
+//!   what the disk really holds.
+//! - Recovery returns a prefix of what was appended. It truncates only what was never promised: a torn last write or,
+//!   after a machine crash, unsynced records. Any other missing or corrupt data makes `open` fail with the file, offset
+//!   and record.
+//! - A lack of disk space or file descriptors is a wait, not a failure, and a purge overtakes the appends that wait.
+//! - Only one process uses the directory ([`directory::DirectoryLock`]).
+//!
+//! The layers above decide what to purge (after a checkpoint) and bound the write queue: the Raft core keeps few
+//! entries in flight, and openraft limits a follower's.
+
+pub mod directory;
+mod failure_marker;
+pub mod fault;
+mod memory;
+#[cfg_attr(feature = "sim", path = "simulated_meta.rs")]
+pub mod meta;
+mod queue;
+#[cfg(not(feature = "sim"))]
+mod reserve;
+pub mod rows;
+pub mod segment;
+mod shutdown_marker;
+mod signal;
+mod space;
+#[cfg(not(feature = "sim"))]
+mod write_counter;
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+
+use crate::base::error::Fatal;
+use crate::base::limits;
+
+/// A record's log id: its term, the leader that proposed it, and its index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
+pub struct Position {
+    pub term: u64,
+    pub leader: u64,
+    pub index: u64,
+}
+
+/// One record.
+#[derive(Debug, Clone)]
+pub struct Record {
+    pub position: Position,
+    /// What the payload is, for the layer above (blank, normal, membership). Opaque here.
+    pub kind: u8,
+    /// Whether `done` must wait until this record is on disk (`high`, `all`), or may follow as
+    /// soon as the operating system has it (`low`, `medium`). Not kept on disk: a record that is read
+    /// back from there has it set, since a follower takes its durability from this flag.
+    pub sync: bool,
+    pub payload: Bytes,
+}
+
+/// The state of a log's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Space {
+    /// `u64::MAX` if the file system reports no size.
+    pub free_bytes: u64,
+    /// Appends wait for space, or for [`Log::limit_growth`].
+    pub is_waiting: bool,
+}
+
+/// Called once, on the executor that appended, when a batch has reached its requested durability.
+pub type Done = Box<dyn FnOnce(io::Result<()>)>;
+
+/// A durable log. Lives on one executor; nothing here is `Send`.
+///
+/// After a failed write or sync the log is poisoned: every later write fails with the same error. A full disk that is
+/// detected before the write is not a failure; see [`Log::disk_full_reason`].
+pub trait Log {
+    /// Appends consecutive records after the last one. `done` is called in append order; immediately if no record needs
+    /// a sync, nothing is queued, and the shutdown marker is set. The records are readable as soon as this returns.
+    ///
+    /// # Panics
+    /// If an index does not follow the previous one. An empty log accepts any first index.
+    fn append(&self, records: Vec<Record>, done: Done);
+
+    /// Removes every record after `last` (`None`: all). The call itself updates memory and fixes the order relative to
+    /// appends. The change is durable when the future resolves.
+    fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>>;
+
+    /// Removes every record up to and including `through`, which may be past the last one. The call itself updates
+    /// memory and fixes the order relative to appends. The change is durable, and the disk space freed, when the future
+    /// resolves.
+    fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>>;
+
+    /// The records with indexes in `range`, oldest first. Stops before the payloads exceed `bytes_max`, but returns at
+    /// least one. Recent records come from memory. Indexes that are purged or past the end are omitted.
+    fn read(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>>;
+
+    /// The last record's position, or the last purged one if the log is empty.
+    fn last(&self) -> Option<Position>;
+
+    /// The last purged position.
+    fn purged(&self) -> Option<Position>;
+
+    /// Index up to which everything is on disk.
+    fn synced(&self) -> u64;
+
+    /// Makes everything appended so far durable. Called once a second for `medium`.
+    fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>>;
+
+    /// To be called once a second. After a few calls that find every record synced, with no unsynced
+    /// append between them, a machine crash no longer counts as a possible loss.
+    fn report_synced(&self) {}
+
+    /// The error message while appends wait for disk space. They complete once there is some.
+    fn disk_full_reason(&self) -> Option<String> {
+        None
+    }
+
+    /// The state of the log's disk. `None` for a log that has none of its own.
+    fn space(&self) -> Option<Space> {
+        None
+    }
+
+    /// Lets the log grow by about `bytes` from now on. After that, appends wait for the next call.
+    fn limit_growth(&self, _bytes: u64) {}
+
+    /// Syncs and marks the stop as clean. The last call on a log.
+    fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        self.sync()
+    }
+
+    /// Confirms that the caller has durably recorded [`Recovery::acknowledged_may_be_lost`], so that the next open need
+    /// not report it again. Blocks until this is on disk.
+    ///
+    /// # Errors
+    /// On an I/O error. The next open then reports the loss again.
+    fn acknowledge_loss(&self) -> io::Result<()>;
+
+    /// The log's size on disk, excluding spare segments.
+    fn bytes(&self) -> u64;
+
+    /// The size of the records cached in memory.
+    fn recent_bytes(&self) -> usize;
+
+    /// Sets the cache limit, from the next append on. Unwritten records stay in memory regardless.
+    fn set_cache_limit(&self, bytes_max: usize);
+}
+
+/// For a [`Log`] that wraps the one in its field `log`: the methods other than `append`, `truncate_after` and `read`.
+macro_rules! forward_to_log {
+    () => {
+        fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.purge(through)
+        }
+
+        fn last(&self) -> Option<Position> {
+            self.log.last()
+        }
+
+        fn purged(&self) -> Option<Position> {
+            self.log.purged()
+        }
+
+        fn synced(&self) -> u64 {
+            self.log.synced()
+        }
+
+        fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.sync()
+        }
+
+        fn report_synced(&self) {
+            self.log.report_synced();
+        }
+
+        fn disk_full_reason(&self) -> Option<String> {
+            self.log.disk_full_reason()
+        }
+
+        fn space(&self) -> Option<$crate::storage::log::Space> {
+            self.log.space()
+        }
+
+        fn limit_growth(&self, bytes: u64) {
+            self.log.limit_growth(bytes);
+        }
+
+        fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+            self.log.close()
+        }
+
+        fn acknowledge_loss(&self) -> io::Result<()> {
+            self.log.acknowledge_loss()
+        }
+
+        fn bytes(&self) -> u64 {
+            self.log.bytes()
+        }
+
+        fn recent_bytes(&self) -> usize {
+            self.log.recent_bytes()
+        }
+
+        fn set_cache_limit(&self, bytes_max: usize) {
+            self.log.set_cache_limit(bytes_max);
+        }
+    };
+}
+
+pub(crate) use forward_to_log;
+
+/// Which engine keeps the log (`log-backend segment|fjall`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Backend {
+    Segment,
+    Fjall,
+}
+
+/// Options for opening a log. The defaults are for production; tests use small sizes, inject faults, or simulate a
+/// reboot.
+#[derive(Clone)]
+pub struct Options {
+    /// Bytes of one segment file, a multiple of 4096.
+    pub segment_bytes: u64,
+    /// Bytes of recent payloads kept in memory.
+    pub recent_bytes_max: usize,
+    /// Fault injection: called before every disk access, which fails with any error that it returns.
+    pub faults: Option<fault::Faults>,
+    /// Overrides the kernel's boot id.
+    pub boot_id: Option<String>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            segment_bytes: limits::SEGMENT_BYTES,
+            recent_bytes_max: limits::LOG_RECENT_BYTES_MAX,
+            faults: None,
+            boot_id: None,
+        }
+    }
+}
+
+/// The progress of recovery, for reporting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    pub bytes_done: u64,
+    pub bytes_total: u64,
+}
+
+/// The tail that recovery removed from the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TruncatedTail {
+    /// The truncated file (segment), or the database's folder (fjall).
+    pub file: PathBuf,
+    /// The byte offset of the truncation in that file; 0 if unknown.
+    pub offset: u64,
+    /// A lower bound on the bytes removed; 0 if unknown.
+    pub bytes: u64,
+    /// True for an unsynced tail lost in a machine crash; false for a single torn write.
+    pub machine_crash: bool,
+}
+
+/// The result of recovery in `open`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// Records in the log now.
+    pub records: u64,
+    /// The last stop was a clean one.
+    pub clean: bool,
+    /// The machine has rebooted since the log was last open, or a write has failed: either loses unsynced data.
+    pub boot_changed: bool,
+    pub truncated: Option<TruncatedTail>,
+    /// Records acknowledged at `low` or `medium` may be lost: the machine went down while the log held some. The node
+    /// must not vote until it has caught up. Every open reports this until [`Log::acknowledge_loss`] is called.
+    pub acknowledged_may_be_lost: bool,
+}
+
+/// Opens the log in `directory`, creating it if needed. Must be called on the executor that will own the log. Blocks
+/// during recovery, and reports to `progress`.
+///
+/// # Errors
+/// `Fatal::Corrupt` names the damaged record. `Fatal::Setup` if the directory is locked or not writable. `Fatal::Io`
+/// for other system errors.
+pub fn open(
+    directory: &Path,
+    backend: Backend,
+    options: Options,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<(Rc<dyn Log>, Recovery), Fatal> {
+    refuse_other_backend(directory, backend)?;
+    let (log, recovery): (Rc<dyn Log>, Recovery) = match backend {
+        Backend::Segment => {
+            let (log, recovery) = segment::SegmentLog::open(directory, options, progress)?;
+            (Rc::new(log), recovery)
+        }
+        Backend::Fjall => {
+            let (log, recovery) = rows::RowLog::open(directory, options, progress)?;
+            (Rc::new(log), recovery)
+        }
+    };
+    if let Some(truncated) = &recovery.truncated {
+        tracing::warn!(
+            file = %truncated.file.display(),
+            offset = truncated.offset,
+            bytes = truncated.bytes,
+            machine_crash = truncated.machine_crash,
+            "truncated the log's tail: a torn write, or one that was never fsynced"
+        );
+    }
+    Ok((log, recovery))
+}
+
+/// Fails if `directory` holds the other backend's log. Otherwise the node would ignore it and start empty.
+pub(crate) fn refuse_other_backend(directory: &Path, backend: Backend) -> Result<(), Fatal> {
+    let (found, name) = match backend {
+        Backend::Segment => (rows::exists_in(directory), "fjall"),
+        Backend::Fjall => (segment::exists_in(directory), "segment"),
+    };
+    if !found {
+        return Ok(());
+    }
+    Err(Fatal::Setup(format!(
+        "{} contains a log written with log-backend {name}: start with that setting, or use another directory",
+        directory.display()
+    )))
+}

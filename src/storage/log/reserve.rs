@@ -1,0 +1,56 @@
+//! Disk space set aside for the meta store.
+//!
+//! fjall is poisoned for good by `ENOSPC`, and a full disk causes exactly the election that has to
+//! save a vote. So the store holds a file of allocated blocks, frees some before each write, and
+//! takes back what the write did not use. The file has no content, and is recreated at startup.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use crate::base::disk;
+use crate::base::limits::{META_RESERVE_BYTES, META_WRITE_BYTES};
+use crate::rt::file::BLOCK_BYTES;
+
+/// The file stays open, so that using it needs no descriptor.
+pub(super) struct Reserve(File);
+
+impl Reserve {
+    /// The reserve of the store in `directory`.
+    pub(super) fn open(directory: &Path) -> io::Result<Reserve> {
+        let path = directory.with_extension("reserve");
+        File::options()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map(Reserve)
+    }
+
+    /// Frees space for one write. `false` if the disk is full and the reserve is used up.
+    pub(super) fn release(&self) -> bool {
+        let refilled = self.refill();
+        let released = self.0.metadata().and_then(|metadata| {
+            let rest = metadata.len().checked_sub(META_WRITE_BYTES);
+            self.0.set_len(rest.ok_or(io::ErrorKind::StorageFull)?)
+        });
+        // Any other error, such as a file system without fallocate, leaves the verdict to the write.
+        released.is_ok() || !refilled.is_err_and(|error| disk::is_full(&error))
+    }
+
+    /// Grows the reserve towards its full size, block by block.
+    ///
+    /// # Errors
+    /// As fallocate(2). What was allocated until then stays.
+    pub(super) fn refill(&self) -> io::Result<()> {
+        let file = &self.0;
+        for offset in (file.metadata()?.len()..META_RESERVE_BYTES).step_by(BLOCK_BYTES) {
+            let (offset, bytes) = (offset as libc::off_t, BLOCK_BYTES as libc::off_t);
+            // SAFETY: the call takes no pointers, and `file` keeps the descriptor open.
+            if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, bytes) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! The log's fjall database, and how its disk space is reclaimed.
+//!
+//! A removed row keeps its space in the journal and the tables, and fjall needs more space to flush and compact it
+//! away. If that fails in the background, the database is poisoned. So on a nearly full disk it is opened *paused*,
+//! without background threads, until a purge has made most rows obsolete.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+
+use crate::base::disk;
+use crate::base::error::Fatal;
+use crate::base::limits::ROWS_PAUSE_FREE_BYTES;
+use crate::storage::lsm::{self, fatal};
+
+use super::recovery::PURGED_KEY;
+
+/// Threads of the engine for flushes and compactions.
+const WORKER_THREADS: usize = 2;
+
+/// fjall blocks a commit at this many unflushed memtables, and near this many runs in level 0.
+const SEALED_MEMTABLES_MAX: usize = 4;
+const LEVEL_0_RUNS_MAX: usize = 20;
+
+pub(super) struct Engine {
+    pub(super) database: Database,
+    pub(super) rows: Keyspace,
+    pub(super) state: Keyspace,
+    /// While paused: the free space at which the background threads may run again.
+    resume_free_bytes: Option<u64>,
+}
+
+impl Engine {
+    /// Opens the database, paused if its background work might not fit on the disk. Blocks.
+    pub(super) fn open(path: &Path) -> Result<Engine, Fatal> {
+        let needed_bytes = allocated_bytes(path)
+            .unwrap_or(0)
+            .min(ROWS_PAUSE_FREE_BYTES);
+        if disk::free_bytes(path) < needed_bytes {
+            let engine = Engine::open_as(path, Some(2 * needed_bytes))?;
+            let blocks = |keyspace: &Keyspace| {
+                keyspace.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
+                    || keyspace.tree.l0_run_count() >= LEVEL_0_RUNS_MAX
+            };
+            if !blocks(&engine.rows) && !blocks(&engine.state) {
+                return Ok(engine);
+            }
+        }
+        Engine::open_running(path)
+    }
+
+    /// Opens the database with its background threads. Blocks.
+    pub(super) fn open_running(path: &Path) -> Result<Engine, Fatal> {
+        Engine::open_as(path, None)
+    }
+
+    fn open_as(path: &Path, resume_free_bytes: Option<u64>) -> Result<Engine, Fatal> {
+        let threads = resume_free_bytes.map_or(WORKER_THREADS, |_| 0);
+        let database = lsm::open(path, |builder| builder.worker_threads_unchecked(threads))?;
+        let keyspace = |name| {
+            let keyspace = database.keyspace(name, KeyspaceCreateOptions::default);
+            keyspace.map_err(|error| fatal(path, error))
+        };
+        Ok(Engine {
+            rows: keyspace("log")?,
+            state: keyspace("state")?,
+            database,
+            resume_free_bytes,
+        })
+    }
+
+    /// Waits while a commit would wait for a flush. fjall's own wait never ends if that flush fails.
+    ///
+    /// # Errors
+    /// `Poisoned` if the flush fails.
+    pub(super) fn await_capacity(&self) -> fjall::Result<()> {
+        while !self.is_paused() && self.rows.sealed_memtable_count() >= SEALED_MEMTABLES_MAX {
+            self.database.persist(PersistMode::Buffer)?;
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.resume_free_bytes.is_some()
+    }
+
+    /// Whether the database is paused and `free_bytes` is enough to resume it.
+    pub(super) fn may_resume(&self, free_bytes: u64) -> bool {
+        self.resume_free_bytes
+            .is_some_and(|bytes| free_bytes >= bytes)
+    }
+
+    /// The disk space that background flushes will take.
+    pub(super) fn unflushed_bytes(&self) -> u64 {
+        match self.is_paused() {
+            true => 0,
+            false => self.database.write_buffer_size(),
+        }
+    }
+
+    /// The approximate size of the database on disk.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.database.disk_space().unwrap_or(0)
+    }
+
+    /// Flushes all memtables of a paused database in one pass, which writes none of the removed rows.
+    pub(super) fn flush_paused(&self) -> fjall::Result<()> {
+        let tree = &self.rows.tree;
+        tree.rotate_memtable();
+        tree.flush(&tree.get_flush_lock(), self.database.seqno())?;
+        Ok(())
+    }
+
+    /// Frees the space of removed rows, apart from the active journal. It rewrites the live rows. Not while paused.
+    pub(super) fn compact(&self) -> fjall::Result<()> {
+        self.collect_garbage()?;
+        lsm::flush(&self.database, &self.rows)?;
+        // Before the compaction: a journal is deleted only while the tables have its newest sequence number.
+        self.collect_garbage()?;
+        self.rows.major_compact()?;
+        self.collect_garbage()
+    }
+
+    /// fjall releases old versions of rows, replaced tables and flushed journals only when it rotates a memtable.
+    fn collect_garbage(&self) -> fjall::Result<()> {
+        let Some(purged) = self.state.get(PURGED_KEY)? else {
+            return Ok(());
+        };
+        self.state.insert(PURGED_KEY, purged)?;
+        lsm::flush(&self.database, &self.state)
+    }
+}
+
+/// The disk space of all files under `path`.
+fn allocated_bytes(path: &Path) -> io::Result<u64> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(metadata.blocks() * 512);
+    }
+    let entries = fs::read_dir(path)?;
+    entries.map(|entry| allocated_bytes(&entry?.path())).sum()
+}

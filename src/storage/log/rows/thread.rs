@@ -1,0 +1,396 @@
+//! The thread that commits: fjall syncs under a lock and may sleep, so no executor calls it.
+//!
+//! It checks for disk space before each commit. fjall's background threads may still run out of space or
+//! descriptors, which poisons the database. It is then reopened from the disk, and checked to end where it should.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+use fjall::{Keyspace, OwnedWriteBatch, PersistMode};
+use futures::channel::oneshot;
+
+use super::end::EndFile;
+use super::engine::Engine;
+use super::recovery::{
+    DATABASE, PURGED_KEY, Recovered, decode_position, encode_position, encode_row,
+};
+use crate::base::disk;
+use crate::base::error::Fatal;
+use crate::base::limits::{
+    LOG_RESERVE_BYTES, ROWS_PAUSE_FREE_BYTES, ROWS_REOPENS_MAX, ROWS_REOPENS_WINDOW_MS,
+};
+use crate::base::sync::Mutex;
+use crate::storage::log::Position;
+use crate::storage::log::fault::{self, Access, Faults};
+use crate::storage::log::queue::Operation;
+use crate::storage::log::space::Priority;
+use crate::storage::lsm::{io_error, reopen_error};
+
+/// Operations that are committed together. Without records, it is just a sync.
+pub(super) struct CommitGroup {
+    pub(super) operations: Vec<Operation>,
+    /// The total size of the payloads.
+    pub(super) bytes: u64,
+    pub(super) priority: Priority,
+    pub(super) sync: bool,
+}
+
+/// The end and size of the stored rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Extent {
+    /// One past the last stored or purged index.
+    pub(super) end: u64,
+    /// Bytes of all values.
+    pub(super) bytes: u64,
+}
+
+/// Why a group was not committed.
+pub(super) enum CommitError {
+    /// Space or descriptors ran out. Nothing has changed, and the commit may be retried.
+    Shortage(io::Error),
+    Failure(io::Error),
+}
+
+type Reply = oneshot::Sender<Result<Extent, CommitError>>;
+
+/// The rows, for readers, who hold the lock while they read. `None` while the database is closed.
+pub(super) type SharedRows = Arc<Mutex<Option<Keyspace>>>;
+
+/// Handle to the thread. Dropping it waits for the commit in flight.
+pub(super) struct Committer {
+    pub(super) rows: SharedRows,
+    groups: Option<Sender<(CommitGroup, Reply)>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Committer {
+    pub(super) fn start(
+        directory: &Path,
+        recovered: Recovered,
+        faults: Option<Faults>,
+    ) -> io::Result<Self> {
+        // Only one group is in flight, because the log's task awaits each.
+        let (groups, inbox) = bounded(1);
+        let rows = Arc::new(Mutex::new(Some(recovered.engine.rows.clone())));
+        let worker = Worker {
+            path: directory.join(DATABASE),
+            has_garbage: recovered.purged.is_some(),
+            purged: recovered.purged.map(|purged| purged.index),
+            engine: Some(recovered.engine),
+            rows: rows.clone(),
+            end_file: recovered.end_file,
+            sizes: recovered.sizes,
+            extent: recovered.extent,
+            unexplained: (0, Instant::now()),
+            faults,
+        };
+        let thread = std::thread::Builder::new()
+            .name("log-rows".to_owned())
+            .spawn(move || worker.work(&inbox))?;
+        Ok(Committer {
+            rows,
+            groups: Some(groups),
+            thread: Some(thread),
+        })
+    }
+
+    pub(super) fn send(
+        &self,
+        group: CommitGroup,
+    ) -> oneshot::Receiver<Result<Extent, CommitError>> {
+        let (reply, receiver) = oneshot::channel();
+        if let Some(groups) = &self.groups {
+            // If the thread has exited, the reply sender is dropped, which the caller sees.
+            let _ = groups.try_send((group, reply));
+        }
+        receiver
+    }
+}
+
+impl Drop for Committer {
+    fn drop(&mut self) {
+        self.groups = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic in the thread has already failed the pending commit.
+            let _ = thread.join();
+        }
+        self.rows.lock().take();
+    }
+}
+
+struct Worker {
+    path: PathBuf,
+    /// `None` from a failure until it is reopened.
+    engine: Option<Engine>,
+    rows: SharedRows,
+    end_file: EndFile,
+    /// Bytes of each row's value, oldest first; the last one belongs to `extent.end - 1`.
+    sizes: VecDeque<u64>,
+    extent: Extent,
+    purged: Option<u64>,
+    /// Rows were purged since the last compaction.
+    has_garbage: bool,
+    /// The number of recent background failures that no shortage explains, and the time of the last.
+    unexplained: (u32, Instant),
+    faults: Option<Faults>,
+}
+
+impl Worker {
+    fn work(mut self, inbox: &Receiver<(CommitGroup, Reply)>) {
+        while let Ok((group, reply)) = inbox.recv() {
+            let is_sync = group.operations.iter().all(is_empty);
+            let access = match (is_sync, group.sync) {
+                (true, _) => Access::Sync,
+                (false, true) => Access::WriteDurable,
+                (false, false) => Access::Write,
+            };
+            let result = fault::check(&self.faults, access).map_err(CommitError::Failure);
+            let result = result.and_then(|()| match self.commit(&group) {
+                Ok(()) => Ok(self.extent),
+                Err(error) if disk::is_shortage(&error) => Err(CommitError::Shortage(error)),
+                Err(error) => Err(CommitError::Failure(error)),
+            });
+            // A log that is being dropped no longer waits.
+            let is_committed = result.is_ok();
+            let _ = reply.send(result);
+            let is_purge = |operation| matches!(operation, &Operation::Purge(_));
+            if is_committed
+                && group.operations.iter().any(is_purge)
+                && let Err(error) = self.reclaim_space()
+            {
+                // The next commit finds out whether the database is usable.
+                tracing::warn!("cannot compact the log's database: {error}");
+            }
+        }
+    }
+
+    fn commit(&mut self, group: &CommitGroup) -> io::Result<()> {
+        loop {
+            let engine = self.ensure_space(group)?;
+            // The sizes are copied only for the rare group that removes rows.
+            let removes = |operation| !matches!(operation, &Operation::Records(_));
+            let sizes = group
+                .operations
+                .iter()
+                .any(removes)
+                .then(|| self.sizes.clone());
+            let before = (self.extent, self.purged, self.sizes.len());
+            let written = self.write(&engine, group);
+            let error = match written.map(|()| self.end_file.commit(self.extent.end, group.sync)) {
+                Ok(Ok(())) => {
+                    self.engine = Some(engine);
+                    return Ok(());
+                }
+                // The group may be repeated, so it is rolled back like one that failed in the database.
+                Ok(Err(error)) => error.into(),
+                Err(error) => error,
+            };
+            (self.extent, self.purged) = (before.0, before.1);
+            match sizes {
+                Some(sizes) => self.sizes = sizes,
+                None => self.sizes.truncate(before.2),
+            }
+            self.fail(engine, error)?;
+        }
+    }
+
+    /// Closes a database that has failed. `Ok` if it is to be reopened at once.
+    fn fail(&mut self, engine: Engine, error: fjall::Error) -> io::Result<()> {
+        // fjall does not keep the error of a background thread. Its unfinished files are still there.
+        let is_poisoned = matches!(error, fjall::Error::Poisoned);
+        let is_full = disk::free_bytes(&self.path) < engine.disk_bytes();
+        let probe = File::open(&self.path).map(drop);
+        let error = io_error(error);
+        if !is_poisoned && !disk::is_shortage(&error) {
+            // Keep the database open for reads.
+            self.engine = Some(engine);
+            return Err(error);
+        }
+        self.close(engine);
+        if !is_poisoned {
+            return Err(error);
+        }
+        let (count, last) = self.unexplained;
+        let is_recent = last.elapsed() < Duration::from_millis(ROWS_REOPENS_WINDOW_MS);
+        if !is_full && probe.is_ok() {
+            self.unexplained = (if is_recent { count + 1 } else { 1 }, Instant::now());
+        }
+        tracing::warn!("a flush or compaction of the log's database failed: reopening it");
+        match self.unexplained.0 > ROWS_REOPENS_MAX {
+            true => Err(error),
+            // The log waits before it reopens the database, which would fail again at once.
+            false if is_full => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => probe,
+        }
+    }
+
+    fn close(&mut self, engine: Engine) {
+        self.rows.lock().take();
+        drop(engine);
+    }
+
+    /// Reopens the database by `open`, and makes it hold exactly what was committed.
+    fn reopen(&mut self, open: fn(&Path) -> Result<Engine, Fatal>) -> io::Result<Engine> {
+        let engine = open(&self.path).map_err(reopen_error)?;
+        let purged = engine.state.get(PURGED_KEY).map_err(io_error)?;
+        let purged = purged.and_then(|row| decode_position(&row));
+        let last = engine.rows.last_key_value().map(fjall::Guard::key);
+        let last = last.transpose().map_err(io_error)?;
+        let last = last.and_then(|key| Some(u64::from_be_bytes((*key).try_into().ok()?)));
+        let end = last
+            .max(purged.map(|purged| purged.index))
+            .map_or(0, |last| last + 1);
+        if end < self.end_file.committed() {
+            let reason = format!("the entries from index {end} on did not reach the disk");
+            return Err(io::Error::other(reason));
+        }
+        // The commit that failed may have reached the journal.
+        let mut batch = engine.database.batch();
+        for row in engine.rows.range(self.extent.end.to_be_bytes()..) {
+            batch.remove(&engine.rows, row.key().map_err(io_error)?);
+        }
+        batch.commit().map_err(io_error)?;
+        *self.rows.lock() = Some(engine.rows.clone());
+        Ok(engine)
+    }
+
+    /// Takes the database, once it is open and the disk has space for `group`.
+    fn ensure_space(&mut self, group: &CommitGroup) -> io::Result<Engine> {
+        loop {
+            let engine = match self.engine.take() {
+                Some(engine) => engine,
+                None => self.reopen(Engine::open)?,
+            };
+            let free_bytes = disk::free_bytes(&self.path);
+            // A row is written to the journal, and later to a table.
+            let needed_bytes = match group.priority {
+                Priority::Data => 2 * group.bytes + engine.unflushed_bytes() + LOG_RESERVE_BYTES,
+                _ if group.operations.iter().all(is_empty) => 0,
+                priority => priority.reserve_bytes(),
+            };
+            if engine.may_resume(free_bytes) {
+                self.close(engine);
+                self.engine = Some(self.reopen(Engine::open_running)?);
+            } else if free_bytes < needed_bytes && self.is_worth_compacting(&engine, free_bytes) {
+                self.compact(engine)?;
+            } else if free_bytes < needed_bytes {
+                self.engine = Some(engine);
+                return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+            } else {
+                return Ok(engine);
+            }
+        }
+    }
+
+    /// Whether a compaction has the space to rewrite the live rows, and frees more than that.
+    fn is_worth_compacting(&self, engine: &Engine, free_bytes: u64) -> bool {
+        let live_bytes = self.extent.bytes;
+        self.has_garbage && live_bytes < free_bytes && 2 * live_bytes < engine.disk_bytes()
+    }
+
+    /// Compacts after a purge if the disk is tight. Otherwise fjall's own compactions suffice.
+    fn reclaim_space(&mut self) -> io::Result<()> {
+        let Some(engine) = self.engine.take() else {
+            return Ok(());
+        };
+        let free_bytes = disk::free_bytes(&self.path);
+        // Appends wait meanwhile, so a large database is compacted only when it has to be.
+        let disk_bytes = engine.disk_bytes();
+        let is_tight = free_bytes < (4 * disk_bytes).min(disk_bytes + ROWS_PAUSE_FREE_BYTES);
+        if is_tight && self.is_worth_compacting(&engine, free_bytes) {
+            return self.compact(engine);
+        }
+        self.engine = Some(engine);
+        Ok(())
+    }
+
+    fn compact(&mut self, mut engine: Engine) -> io::Result<()> {
+        self.has_garbage = false;
+        if engine.is_paused() {
+            if let Err(error) = engine.flush_paused() {
+                return self.fail(engine, error);
+            }
+            self.close(engine);
+            engine = self.reopen(Engine::open_running)?;
+        }
+        match engine.compact() {
+            Ok(()) => self.engine = Some(engine),
+            Err(error) => self.fail(engine, error)?,
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, engine: &Engine, group: &CommitGroup) -> fjall::Result<()> {
+        engine.await_capacity()?;
+        let mode = match group.sync {
+            true => PersistMode::SyncData,
+            false => PersistMode::Buffer,
+        };
+        let mut batch = engine.database.batch().durability(Some(mode));
+        for operation in &group.operations {
+            match operation {
+                Operation::Records(records) => {
+                    for record in records {
+                        let value = encode_row(record);
+                        self.sizes.push_back(value.len() as u64);
+                        self.extent.bytes += value.len() as u64;
+                        self.extent.end = record.position.index + 1;
+                        batch.insert(&engine.rows, record.position.index.to_be_bytes(), value);
+                    }
+                }
+                Operation::Truncate(last) => self.truncate(engine, &mut batch, *last)?,
+                Operation::Purge(through) => self.purge(engine, &mut batch, *through),
+            }
+        }
+        match batch.is_empty() {
+            true => engine.database.persist(mode),
+            false => batch.commit(),
+        }
+    }
+
+    fn truncate(
+        &mut self,
+        engine: &Engine,
+        batch: &mut OwnedWriteBatch,
+        last: Option<Position>,
+    ) -> io::Result<()> {
+        let keep = last.map_or(0, |last| last.index + 1);
+        let floor = self.purged.map_or(0, |purged| purged + 1);
+        let end = keep.max(floor);
+        if end >= self.extent.end {
+            return Ok(());
+        }
+        self.end_file.lower(end)?;
+        let start = self.extent.end - self.sizes.len() as u64;
+        for index in end.max(start)..self.extent.end {
+            batch.remove(&engine.rows, index.to_be_bytes());
+            self.extent.bytes -= self.sizes.pop_back().unwrap_or(0);
+        }
+        self.extent.end = end;
+        Ok(())
+    }
+
+    fn purge(&mut self, engine: &Engine, batch: &mut OwnedWriteBatch, through: Position) {
+        if self.purged.is_some_and(|purged| purged >= through.index) {
+            return;
+        }
+        (self.purged, self.has_garbage) = (Some(through.index), true);
+        batch.insert(&engine.state, PURGED_KEY, encode_position(through));
+        let start = self.extent.end - self.sizes.len() as u64;
+        for index in start..self.extent.end.min(through.index + 1) {
+            batch.remove(&engine.rows, index.to_be_bytes());
+            self.extent.bytes -= self.sizes.pop_front().unwrap_or(0);
+        }
+        self.extent.end = self.extent.end.max(through.index + 1);
+    }
+}
+
+fn is_empty(operation: &Operation) -> bool {
+    matches!(operation, Operation::Records(records) if records.is_empty())
+}

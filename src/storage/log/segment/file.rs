@@ -1,0 +1,314 @@
+//! One segment file: its names, its header, its descriptors, and plain access to its bytes.
+
+use std::fs::{File, OpenOptions};
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::format::{SEGMENT_HEADER_BYTES, Seed, SegmentHeader, Splice};
+use crate::base::disk;
+use crate::rt::file::AlignedBuffer;
+
+const SEGMENT_SUFFIX: &str = ".segment";
+const SPARE_SUFFIX: &str = ".spare";
+const ZERO_BYTES: usize = 1 << 20;
+
+/// Name of the segment `sequence`; names sort as the numbers do.
+pub(super) fn segment_path(directory: &Path, sequence: u64) -> PathBuf {
+    directory.join(format!("{sequence:016}{SEGMENT_SUFFIX}"))
+}
+
+/// The path of a spare file, which is being prepared for the segment `sequence` or was retired from it.
+pub(super) fn spare_path(directory: &Path, sequence: u64) -> PathBuf {
+    directory.join(format!("{sequence:016}{SPARE_SUFFIX}"))
+}
+
+/// A file's role, according to its name.
+pub(super) enum FileKind {
+    Segment(u64),
+    Spare(u64),
+    Other,
+}
+
+pub(super) fn file_kind(name: &str) -> FileKind {
+    let number = |suffix| name.strip_suffix(suffix).and_then(|n| n.parse().ok());
+    match (number(SEGMENT_SUFFIX), number(SPARE_SUFFIX)) {
+        (Some(sequence), _) => FileKind::Segment(sequence),
+        (_, Some(sequence)) => FileKind::Spare(sequence),
+        _ => FileKind::Other,
+    }
+}
+
+/// Whether the device has no volatile write cache, or supports FUA writes. False if sysfs has no information on it.
+fn disk_syncs_with_write(device: u64) -> bool {
+    let number = format!("{}:{}", libc::major(device), libc::minor(device));
+    // A partition has no queue directory; its parent disk does.
+    let queue = ["queue", "../queue"].map(|queue| format!("/sys/dev/block/{number}/{queue}"));
+    let attribute_is = |name: &str, text: &str| {
+        let read = |queue: &String| std::fs::read_to_string(format!("{queue}/{name}")).ok();
+        queue
+            .iter()
+            .find_map(read)
+            .is_some_and(|found| found.trim() == text)
+    };
+    attribute_is("fua", "1") || attribute_is("write_cache", "write through")
+}
+
+/// An open segment. Shared with the helper threads that read and sync it.
+pub(super) struct SegmentFile {
+    pub(super) sequence: u64,
+    pub(super) path: PathBuf,
+    pub(super) header: SegmentHeader,
+    pub(super) seed: Seed,
+    buffered: File,
+    /// The same file with `O_DIRECT`; missing where the file system has no direct I/O.
+    direct: Option<File>,
+    syncs_with_write: bool,
+    bytes: AtomicU64,
+}
+
+impl SegmentFile {
+    /// Opens `path`, whose header has been read or written.
+    pub(super) fn open(path: PathBuf, header: SegmentHeader) -> io::Result<Self> {
+        let buffered = OpenOptions::new().read(true).write(true).open(&path)?;
+        let direct = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(&path);
+        let direct = match direct {
+            Ok(file) => Some(file),
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => None,
+            Err(error) => return Err(error),
+        };
+        let metadata = buffered.metadata()?;
+        let bytes = AtomicU64::new(metadata.len());
+        Ok(SegmentFile {
+            sequence: header.sequence,
+            path,
+            seed: header.seed(),
+            header,
+            buffered,
+            direct,
+            syncs_with_write: disk_syncs_with_write(metadata.dev()),
+            bytes,
+        })
+    }
+
+    /// Bytes of the file.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that frames of this segment may take before it counts as full.
+    pub(super) fn capacity(&self) -> u64 {
+        self.bytes().saturating_sub(SEGMENT_HEADER_BYTES)
+    }
+
+    /// The `O_DIRECT` descriptor, if supported; see [`crate::rt::file`].
+    pub(super) fn direct_fd(&self) -> Option<RawFd> {
+        self.direct.as_ref().map(AsRawFd::as_raw_fd)
+    }
+
+    /// Whether the disk can make a write durable without a separate flush command.
+    pub(super) fn syncs_with_write(&self) -> bool {
+        self.syncs_with_write
+    }
+
+    pub(super) fn buffered_fd(&self) -> RawFd {
+        self.buffered.as_raw_fd()
+    }
+
+    /// Writes through the page cache, extending the file if needed.
+    pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.buffered.write_all_at(bytes, offset)?;
+        self.record_end(offset + bytes.len() as u64);
+        Ok(())
+    }
+
+    /// As [`SegmentFile::write_at`], usually with a single vectored write. Returns the bytes written.
+    pub(super) fn write_spliced_at(
+        &self,
+        frame: &[u8],
+        splices: &[Splice<'_>],
+        offset: u64,
+    ) -> io::Result<u64> {
+        if splices.is_empty() {
+            return self.write_at(frame, offset).map(|()| frame.len() as u64);
+        }
+        let (mut slices, mut start) = (Vec::with_capacity(2 * splices.len() + 1), 0);
+        for (at, bytes) in splices {
+            slices.extend([&frame[start..*at], bytes].map(IoSlice::new));
+            start = *at;
+        }
+        slices.push(IoSlice::new(&frame[start..]));
+        let (mut rest, mut end) = (&mut slices[..], offset);
+        while !rest.is_empty() {
+            let count = rest.len().min(libc::UIO_MAXIOV as usize) as libc::c_int;
+            // SAFETY: an `IoSlice` is an `iovec`, and these outlive the call; `self` keeps the descriptor open.
+            let written = unsafe {
+                libc::pwritev(
+                    self.buffered_fd(),
+                    rest.as_ptr().cast(),
+                    count,
+                    end as libc::off_t,
+                )
+            };
+            match usize::try_from(written).map_err(|_| io::Error::last_os_error()) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    IoSlice::advance_slices(&mut rest, written);
+                    end += written as u64;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.record_end(end);
+        Ok(end - offset)
+    }
+
+    /// Allocates blocks for a write that makes the file longer, so that it cannot run out of space.
+    ///
+    /// # Errors
+    /// `ENOSPC` unless `reserve_bytes` stay free.
+    pub(super) fn allocate(&self, offset: u64, bytes: u64, reserve_bytes: u64) -> io::Result<()> {
+        disk::require_free(&self.path, bytes + reserve_bytes)?;
+        let (fd, mode) = (self.buffered_fd(), libc::FALLOC_FL_KEEP_SIZE);
+        // SAFETY: the call takes no pointers, and `self` keeps the descriptor open.
+        if unsafe { libc::fallocate(fd, mode, offset as libc::off_t, bytes as libc::off_t) } == 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        match disk::is_full(&error) {
+            true => Err(error),
+            // Not every file system supports it. The write reports any real failure.
+            false => Ok(()),
+        }
+    }
+
+    /// Records that the file is now at least `end` bytes long.
+    pub(super) fn record_end(&self, end: u64) {
+        self.bytes.fetch_max(end, Ordering::Relaxed);
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.buffered.sync_data()
+    }
+
+    /// Reads up to `bytes_max` bytes from `offset` on; fewer at the end of the file.
+    pub(super) fn read_at(&self, offset: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.read_into(&mut bytes, offset, bytes_max)?;
+        Ok(bytes)
+    }
+
+    /// As [`SegmentFile::read_at`], replacing the content of `bytes` and reusing it if it is long enough.
+    pub(super) fn read_into(
+        &self,
+        bytes: &mut Vec<u8>,
+        offset: u64,
+        bytes_max: usize,
+    ) -> io::Result<()> {
+        let left = self.bytes().saturating_sub(offset);
+        let length = bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX));
+        if bytes.len() < length {
+            *bytes = vec![0; length];
+        }
+        bytes.truncate(length);
+        let mut filled = 0;
+        while filled < bytes.len() {
+            let read = self
+                .buffered
+                .read_at(&mut bytes[filled..], offset + filled as u64)?;
+            if read == 0 {
+                break;
+            }
+            filled += read;
+        }
+        bytes.truncate(filled);
+        Ok(())
+    }
+
+    /// Overwrites everything from `offset` on with zeros and syncs.
+    pub(super) fn zero_from(&self, offset: u64) -> io::Result<()> {
+        fill_zeros(&self.buffered, offset, self.bytes(), &mut || true)?;
+        self.buffered.sync_data()
+    }
+}
+
+/// How a new segment gets its blocks. Either way they read as zeros, and a write to them cannot run out of space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fill {
+    /// They are written, so that a durable write changes no metadata.
+    Zeros,
+    /// They are only allocated, if the file system can do that.
+    Reserved,
+}
+
+/// Turns the file at `path` into the segment `sequence` of at least `bytes`: writes the header, extends the file with
+/// zeros, and syncs. Fails with `ErrorKind::Interrupted` if `should_continue`, which is polled, returns false.
+pub(super) fn initialise(
+    path: &Path,
+    sequence: u64,
+    bytes: u64,
+    fill: Fill,
+    should_continue: &mut dyn FnMut() -> bool,
+) -> io::Result<SegmentHeader> {
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    let existing_bytes = file.metadata()?.len();
+    let header = SegmentHeader {
+        sequence,
+        salt: random(),
+        recycled: existing_bytes > 0,
+    };
+    let mut block = AlignedBuffer::new();
+    header.encode(&mut block);
+    file.write_all_at(&block, 0)?;
+    // SAFETY: the call takes no pointers, and `file` is open.
+    let reserve = || unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) } == 0;
+    // If fallocate fails for lack of space, so will writing the zeros.
+    if fill == Fill::Zeros || !reserve() {
+        let (start, end) = (
+            existing_bytes.max(SEGMENT_HEADER_BYTES),
+            bytes.max(SEGMENT_HEADER_BYTES),
+        );
+        fill_zeros(&file, start, end, should_continue)?;
+    }
+    file.sync_all()?;
+    Ok(header)
+}
+
+fn fill_zeros(
+    file: &File,
+    start: u64,
+    end: u64,
+    should_continue: &mut dyn FnMut() -> bool,
+) -> io::Result<()> {
+    let zeros = vec![0; ZERO_BYTES.min(end.saturating_sub(start) as usize)];
+    let mut at = start;
+    while at < end {
+        if !should_continue() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let bytes = zeros.len().min((end - at) as usize);
+        file.write_all_at(&zeros[..bytes], at)?;
+        at += bytes as u64;
+    }
+    Ok(())
+}
+
+/// An unpredictable number, from the standard library's random hash keys.
+fn random() -> u64 {
+    let mut hasher = RandomState::new().build_hasher();
+    hasher.write_u64(crate::base::clock::now_us());
+    hasher.finish()
+}

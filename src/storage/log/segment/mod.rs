@@ -1,0 +1,352 @@
+//! The native log: segment files, one write per group of records that queued together.
+//!
+//! # Files
+//! `0000000000000001.segment` and so on, numbered without gaps, of [`Options::segment_bytes`] each (less on a nearly
+//! full disk, more if a single frame is larger). A dedicated thread (`preallocator`) allocates or zero-fills them ahead
+//! of use. Purged segments are renamed to `.spare` and reused. The shutdown marker, `mark`, records the boot id and how
+//! the log was last stopped.
+//!
+//! # Bytes (format version 1; all numbers little-endian)
+//! Segment header, the first 4096 bytes of a file; zero where not listed:
+//!
+//! | at | bytes | |
+//! |---|---|---|
+//! | 0 | 8 | `quoraseg` |
+//! | 8 | 1 | format version |
+//! | 9 | 1 | 1: the file is recycled; stale bytes may follow the last frame |
+//! | 12 | 8 | sequence number of the segment, as in its name |
+//! | 20 | 8 | salt, random for each use of the file |
+//! | 28 | 4 | crc32 of bytes 0..28 |
+//!
+//! The crc32 of (sequence number, salt) seeds every other checksum of the segment.
+//!
+//! Frame: the data of one write. It starts where the previous one ended, or at the next multiple of 4096. A durable
+//! write always does the latter, and its blocks are never rewritten once acknowledged. The padding is not part of the
+//! log.
+//!
+//! | at | bytes | |
+//! |---|---|---|
+//! | 0 | 4 | `qFrm` |
+//! | 4 | 1 | format version |
+//! | 5 | 3 | zero |
+//! | 8 | 8 | bytes of the records that follow the header |
+//! | 16 | 8 | sequence number of the frame, from 1, without a gap over all segments |
+//! | 24 | 8 | watermark: the last frame known to be on disk when this one was written |
+//! | 32 | 4 | count of records |
+//! | 36 | 4 | crc32 of the concatenated record headers |
+//! | 40 | 4 | crc32 of the frame's offset in the file (8 bytes) and of bytes 0..40 |
+//! | 44 | 4 | zero |
+//!
+//! Record, at a multiple of 8:
+//!
+//! | at | bytes | |
+//! |---|---|---|
+//! | 0 | 8 | bytes of the payload |
+//! | 8 | 8 | term |
+//! | 16 | 8 | leader |
+//! | 24 | 8 | index |
+//! | 32 | 1 | 0 record, 1 truncate after this position, 2 truncate all, 3 purge through it |
+//! | 33 | 1 | kind, defined by the layer above |
+//! | 34 | 2 | zero |
+//! | 36 | 4 | crc32 of the record without these four bytes |
+//! | 40 | | payload, and zeros up to a multiple of 8 |
+//!
+//! A purge's payload: the sequence number of the oldest segment still needed (8 bytes), then term,
+//! leader and index (8 each) of the log's last record at that moment.
+//!
+//! # Invariants
+//! - At most one durable write or sync is in flight. Appends that queue meanwhile are grouped into the next one,
+//!   without a timer.
+//! - A durable frame makes everything before it durable too: with unsynced frames ahead it is
+//!   written through the page cache and all is synced together.
+//! - Segments are dropped oldest first, after the purge that allows it is on disk; so replaying
+//!   what is left gives the same log.
+//!
+//! There is no repair: a log that recovery rejects must be restored from peers.
+
+mod file;
+mod format;
+mod index;
+mod preallocator;
+mod read;
+mod recovery;
+mod state;
+mod writer;
+
+pub(super) use self::recovery::exists_in;
+
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+
+use self::state::State;
+use crate::base::error::Fatal;
+use crate::base::limits::LOG_FREE_SPACE_POLL_MS;
+use crate::rt;
+use preallocator::{Preallocator, SegmentPool};
+
+use super::directory::DirectoryLock;
+use super::failure_marker;
+use super::queue::Operation;
+use super::shutdown_marker::ShutdownMarker;
+use super::signal::Signal;
+use super::{Done, Log, Options, Position, Progress, Record, Recovery, Space};
+
+/// The segment log. See the module documentation.
+pub struct SegmentLog {
+    shared: Rc<Shared>,
+    segment_bytes: u64,
+    /// The last growth limit was one segment or less.
+    is_tight: Cell<bool>,
+}
+
+/// The state shared by the log's handle and its writer task.
+struct Shared {
+    state: RefCell<State>,
+    signal: Rc<Signal>,
+    preallocator: Preallocator,
+    _lock: DirectoryLock,
+}
+
+impl SegmentLog {
+    /// Opens or creates the log in `directory`; see [`super::open`].
+    pub fn open(
+        directory: &Path,
+        options: Options,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(Self, Recovery), Fatal> {
+        let lock = DirectoryLock::acquire(directory)?;
+        let has_failed = failure_marker::drop_cache(directory)?;
+        let (mut marker, mut last_run) =
+            ShutdownMarker::read(directory, options.boot_id.as_deref())?;
+        last_run.boot_changed |= has_failed;
+        let mut recovered = recovery::recover(directory, last_run, progress)?;
+        let write_error = |error| Fatal::io("writing to", directory, error);
+
+        let mut pool = SegmentPool {
+            directory: directory.to_owned(),
+            handle: File::open(directory).map_err(write_error)?,
+            segment_bytes: options.segment_bytes,
+            spares: preallocator::spares_in(
+                std::mem::take(&mut recovered.spares),
+                options.segment_bytes,
+            ),
+            faults: options.faults.clone(),
+        };
+        finish_recovery(&mut recovered, &mut pool).map_err(write_error)?;
+        let is_new = recovered.segments.is_empty();
+        if is_new {
+            let first = pool
+                .prepare(1, file::Fill::Zeros, &mut || true)
+                .map_err(write_error)?;
+            recovered.segments.push_back(first);
+            recovered.offset = format::SEGMENT_HEADER_BYTES;
+        }
+        for segment in &recovered.segments {
+            segment.sync().map_err(write_error)?;
+        }
+        let acknowledged_may_be_lost = last_run.acknowledged_may_be_lost(is_new);
+        marker.open(acknowledged_may_be_lost).map_err(write_error)?;
+        failure_marker::clear(directory).map_err(write_error)?;
+
+        let recovery = Recovery {
+            records: recovered.index.len(),
+            clean: last_run.clean.is_some(),
+            boot_changed: last_run.boot_changed,
+            truncated: recovered.truncated.take(),
+            acknowledged_may_be_lost,
+        };
+        let signal = Rc::new(Signal::default());
+        let shared = Rc::new(Shared {
+            state: RefCell::new(State::new(directory, recovered, marker, &options)),
+            signal: signal.clone(),
+            preallocator: Preallocator::start(pool).map_err(write_error)?,
+            _lock: lock,
+        });
+        rt::spawn_uncancellable(writer::run(signal, Rc::downgrade(&shared)));
+        let log = SegmentLog {
+            shared,
+            segment_bytes: options.segment_bytes,
+            is_tight: Cell::new(false),
+        };
+        Ok((log, recovery))
+    }
+
+    /// Queues a change that is not a record; resolves when it is durable.
+    fn change(&self, operation: Operation) -> oneshot::Receiver<io::Result<()>> {
+        let (sender, receiver) = oneshot::channel();
+        let done: Done = Box::new(move |result| {
+            // The change applies even if the caller has dropped its future.
+            let _ = sender.send(result);
+        });
+        let refused = self.shared.state.borrow_mut().queue(operation, true, done);
+        if let Some((done, error)) = refused {
+            done(Err(error));
+        }
+        self.shared.signal.raise();
+        receiver
+    }
+}
+
+impl Drop for SegmentLog {
+    fn drop(&mut self) {
+        // Wake the writer task, so that it sees the drop and exits.
+        self.shared.signal.raise();
+    }
+}
+
+/// Zeroes a truncated tail and retires unused segments, before anything new is written.
+fn finish_recovery(recovered: &mut recovery::Recovered, pool: &mut SegmentPool) -> io::Result<()> {
+    let files = |segments: &[std::sync::Arc<file::SegmentFile>]| -> Vec<_> {
+        segments
+            .iter()
+            .map(|segment| (segment.path.clone(), segment.sequence, segment.bytes()))
+            .collect()
+    };
+    // Newest first, so that a crash half-way leaves no hole.
+    for segment in recovered.surplus.drain(..).rev() {
+        pool.retire(&files(&[segment]))?;
+    }
+    if let (Some(_), Some(last)) = (&recovered.truncated, recovered.segments.back()) {
+        last.zero_from(recovered.truncate_offset)?;
+    }
+    pool.retire(&files(&std::mem::take(&mut recovered.purged)))
+}
+
+async fn await_result(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+    receiver
+        .await
+        .unwrap_or_else(|_| Err(io::Error::other("the log was closed")))
+}
+
+impl Log for SegmentLog {
+    fn append(&self, records: Vec<Record>, done: Done) {
+        if records.is_empty() {
+            return done(Ok(()));
+        }
+        let sync = records.iter().any(|record| record.sync);
+        let mut state = self.shared.state.borrow_mut();
+        if !sync
+            && state.poison().is_none()
+            && state.can_write_inline(&records, &self.shared.preallocator)
+        {
+            state.memory.append(&records);
+            let result = state.write_inline(&records);
+            drop(state);
+            if result.is_err() {
+                self.shared.signal.raise();
+            }
+            return done(result);
+        }
+        let refused = state.queue(Operation::Records(records), sync, done);
+        drop(state);
+        match refused {
+            Some((done, error)) => done(Err(error)),
+            None => self.shared.signal.raise(),
+        }
+    }
+
+    fn truncate_after(&self, last: Option<Position>) -> LocalBoxFuture<'_, io::Result<()>> {
+        Box::pin(await_result(self.change(Operation::Truncate(last))))
+    }
+
+    fn purge(&self, through: Position) -> LocalBoxFuture<'_, io::Result<()>> {
+        let receiver = self.change(Operation::Purge(through));
+        Box::pin(async move {
+            await_result(receiver).await?;
+            let dropped = self.shared.state.borrow_mut().detach_purged();
+            match dropped.is_empty() {
+                true => Ok(()),
+                false => self.shared.preallocator.retire(dropped).await,
+            }
+        })
+    }
+
+    fn read(
+        &self,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> LocalBoxFuture<'_, io::Result<Vec<Record>>> {
+        Box::pin(read::read(&self.shared.state, range, bytes_max))
+    }
+
+    fn last(&self) -> Option<Position> {
+        self.shared.state.borrow().memory.last()
+    }
+
+    fn purged(&self) -> Option<Position> {
+        self.shared.state.borrow().memory.purged()
+    }
+
+    fn synced(&self) -> u64 {
+        self.shared.state.borrow().synced()
+    }
+
+    fn sync(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        let receiver = self.shared.state.borrow_mut().request_sync();
+        self.shared.signal.raise();
+        Box::pin(await_result(receiver))
+    }
+
+    fn report_synced(&self) {
+        self.shared.state.borrow_mut().mark_synced();
+    }
+
+    fn disk_full_reason(&self) -> Option<String> {
+        self.shared.state.borrow().throttle.disk_full_reason()
+    }
+
+    fn space(&self) -> Option<Space> {
+        Some(self.shared.state.borrow().throttle.space())
+    }
+
+    fn limit_growth(&self, bytes: u64) {
+        self.shared.state.borrow_mut().throttle.set_allowance(bytes);
+        let is_tight = bytes <= self.segment_bytes;
+        if !self.is_tight.replace(is_tight) && is_tight {
+            self.shared.preallocator.delete_spares();
+        }
+    }
+
+    /// Appends that wait for space were never acknowledged, and are abandoned. The next start then recovers as after a
+    /// kill.
+    fn close(&self) -> LocalBoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            if self.shared.state.borrow_mut().throttle.close() {
+                // The writer holds the directory's lock until its next attempt, which ends its wait.
+                let timeout = Duration::from_millis(4 * LOG_FREE_SPACE_POLL_MS);
+                rt::net::with_timeout(timeout, self.sync()).await;
+                return Ok(());
+            }
+            self.sync().await?;
+            self.shared.state.borrow_mut().mark_closed()
+        })
+    }
+
+    fn acknowledge_loss(&self) -> io::Result<()> {
+        self.shared.state.borrow_mut().mark_loss_persisted()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.shared.state.borrow().bytes()
+    }
+
+    fn recent_bytes(&self) -> usize {
+        self.shared.state.borrow().memory.recent_bytes()
+    }
+
+    fn set_cache_limit(&self, bytes_max: usize) {
+        let mut state = self.shared.state.borrow_mut();
+        state.memory.set_limit(bytes_max);
+    }
+}

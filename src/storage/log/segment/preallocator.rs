@@ -1,0 +1,244 @@
+//! The thread that preallocates segments and recycles purged ones, so that no executor ever
+//! zero-fills a file.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+use futures::channel::oneshot;
+
+use crate::base::disk;
+use crate::base::limits;
+use crate::rt;
+use crate::rt::file::BLOCK_BYTES;
+use crate::storage::log::fault::{self, Access, Faults};
+
+use super::file::{self, Fill, SegmentFile};
+
+/// The job queue's capacity. Normally it holds one preallocation and a few purges, each of which is awaited.
+const JOBS_MAX: usize = 64;
+
+enum Job {
+    Prepare {
+        sequence: u64,
+        fill: Fill,
+        reply: oneshot::Sender<io::Result<Arc<SegmentFile>>>,
+    },
+    Retire {
+        segments: Vec<Arc<SegmentFile>>,
+        reply: oneshot::Sender<io::Result<()>>,
+    },
+    DeleteSpares,
+}
+
+/// The thread's state; also used directly while the log opens.
+pub(super) struct SegmentPool {
+    pub(super) directory: PathBuf,
+    /// The directory, kept open so that a purge needs no descriptor.
+    pub(super) handle: File,
+    pub(super) segment_bytes: u64,
+    pub(super) spares: VecDeque<PathBuf>,
+    pub(super) faults: Option<Faults>,
+}
+
+impl SegmentPool {
+    /// Creates the segment `sequence`, reusing a spare file if there is one. The file gets its final name only once its
+    /// header and zeros are on disk.
+    pub(super) fn prepare(
+        &mut self,
+        sequence: u64,
+        fill: Fill,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> io::Result<Arc<SegmentFile>> {
+        fault::check(&self.faults, Access::Prepare)?;
+        let bytes = match self.spares.is_empty() {
+            true => self.fitting_bytes(),
+            false => self.segment_bytes,
+        };
+        if self.spares.is_empty() {
+            disk::require_free(&self.directory, bytes + limits::LOG_RESERVE_BYTES)?;
+        }
+        let new_path = file::spare_path(&self.directory, sequence);
+        let spare = self.spares.pop_front().unwrap_or_else(|| new_path.clone());
+        let header = match file::initialise(&spare, sequence, bytes, fill, should_continue) {
+            Ok(header) => header,
+            Err(error) => {
+                // A half-filled file would keep the disk full; an old spare is worth keeping.
+                if spare == new_path {
+                    let _ = fs::remove_file(&spare);
+                } else {
+                    self.spares.push_front(spare);
+                }
+                return Err(error);
+            }
+        };
+        let path = file::segment_path(&self.directory, sequence);
+        fs::rename(&spare, &path)?;
+        self.handle.sync_all()?;
+        // After a failure the next attempt replaces the file, which has no frames.
+        Ok(Arc::new(SegmentFile::open(path, header)?))
+    }
+
+    /// The size of a new segment: the configured one, or less on a tight disk.
+    fn fitting_bytes(&self) -> u64 {
+        let share = disk::free_bytes(&self.directory) / limits::SEGMENT_FREE_DIVISOR;
+        let share = share - share % BLOCK_BYTES as u64;
+        share.max(limits::SEGMENT_BYTES_MIN).min(self.segment_bytes)
+    }
+
+    fn delete_spares(&mut self) {
+        for path in self.spares.drain(..) {
+            remove_spare(&path);
+        }
+    }
+
+    /// Takes the files of dropped segments out of the log, oldest first, so that a crash half-way
+    /// leaves no hole. Keeps a few as spares, unless the disk is tight.
+    pub(super) fn retire(&mut self, segments: &[(PathBuf, u64, u64)]) -> io::Result<()> {
+        let is_tight = self.fitting_bytes() < self.segment_bytes;
+        if is_tight {
+            self.delete_spares();
+        }
+        for (path, sequence, bytes) in segments {
+            let is_wanted = !is_tight && self.spares.len() < limits::LOG_SPARES_MAX;
+            if is_wanted && *bytes == self.segment_bytes {
+                let spare = file::spare_path(&self.directory, *sequence);
+                fs::rename(path, &spare)?;
+                self.spares.push_back(spare);
+            } else {
+                fs::remove_file(path)?;
+            }
+        }
+        self.handle.sync_all()
+    }
+}
+
+/// Handle to the thread. Dropping it ends the thread, abandoning a segment that is being filled.
+pub(super) struct Preallocator {
+    jobs: Option<Sender<Job>>,
+    stopping: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Preallocator {
+    pub(super) fn start(pool: SegmentPool) -> io::Result<Self> {
+        let (jobs, inbox) = bounded(JOBS_MAX);
+        let stopping = Arc::new(AtomicBool::new(false));
+        let thread = std::thread::Builder::new()
+            .name("log-segments".to_owned())
+            .spawn({
+                let stopping = stopping.clone();
+                move || work(pool, &inbox, &stopping)
+            })?;
+        Ok(Preallocator {
+            jobs: Some(jobs),
+            stopping,
+            thread: Some(thread),
+        })
+    }
+
+    fn send(&self, job: Job) {
+        // A full or closed queue drops the job, and with it the reply's sender: the waiting side
+        // reads that as a failure.
+        if let Some(jobs) = &self.jobs {
+            let _ = jobs.try_send(job);
+        }
+    }
+
+    /// Requests the segment `sequence`.
+    pub(super) fn prepare(
+        &self,
+        sequence: u64,
+        fill: Fill,
+    ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
+        let (reply, receiver) = oneshot::channel();
+        self.send(Job::Prepare {
+            sequence,
+            fill,
+            reply,
+        });
+        receiver
+    }
+
+    /// Frees the disk space of the spare files.
+    pub(super) fn delete_spares(&self) {
+        self.send(Job::DeleteSpares);
+    }
+
+    /// Recycles or deletes segments that the log no longer needs, oldest first.
+    pub(super) async fn retire(&self, segments: Vec<Arc<SegmentFile>>) -> io::Result<()> {
+        let (reply, receiver) = oneshot::channel();
+        self.send(Job::Retire { segments, reply });
+        rt::file::receive_from_thread(receiver)
+            .await
+            .unwrap_or_else(|| Err(thread_exited()))
+    }
+}
+
+/// The error for a job that was dropped without a result.
+pub(super) fn thread_exited() -> io::Error {
+    io::Error::other("the segment preallocator thread has exited")
+}
+
+impl Drop for Preallocator {
+    fn drop(&mut self) {
+        self.stopping.store(true, Ordering::Relaxed);
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic in the thread has already failed the pending jobs.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn work(mut pool: SegmentPool, inbox: &Receiver<Job>, stopping: &AtomicBool) {
+    while let Ok(job) = inbox.recv() {
+        // A send fails only while the log is being dropped, which is harmless.
+        match job {
+            Job::Prepare {
+                sequence,
+                fill,
+                reply,
+            } => {
+                let result =
+                    pool.prepare(sequence, fill, &mut || !stopping.load(Ordering::Relaxed));
+                let _ = reply.send(result);
+            }
+            Job::Retire { segments, reply } => {
+                let files: Vec<_> = segments
+                    .iter()
+                    .map(|segment| (segment.path.clone(), segment.sequence, segment.bytes()))
+                    .collect();
+                drop(segments);
+                let _ = reply.send(pool.retire(&files));
+            }
+            Job::DeleteSpares => pool.delete_spares(),
+        }
+    }
+}
+
+/// Removes what an interrupted preparation left and lists the spare files that can be used again.
+pub(super) fn spares_in(spares: Vec<(u64, PathBuf)>, segment_bytes: u64) -> VecDeque<PathBuf> {
+    let mut kept = VecDeque::new();
+    for (_, path) in spares {
+        let usable = kept.len() < limits::LOG_SPARES_MAX
+            && fs::metadata(&path).is_ok_and(|data| data.len() == segment_bytes);
+        if usable {
+            kept.push_back(path);
+        } else {
+            remove_spare(&path);
+        }
+    }
+    kept
+}
+
+fn remove_spare(path: &Path) {
+    if let Err(error) = fs::remove_file(path) {
+        tracing::warn!(file = %path.display(), "cannot remove a spare segment: {error}");
+    }
+}

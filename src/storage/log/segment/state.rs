@@ -1,0 +1,549 @@
+//! The state of an open segment log, and its synchronous operations.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+
+use crate::base::limits;
+use crate::rt::file::{AlignedBuffer, BLOCK_BYTES};
+use crate::storage::log::queue::{self, Batch, Operation};
+use crate::storage::log::shutdown_marker::ShutdownMarker;
+use crate::storage::log::space::{Priority, Throttle};
+
+use super::super::fault::{self, Access, Faults, Poison};
+use super::super::memory::{LogCache, MaxByIndex};
+use super::super::{Done, Options, Record};
+use super::file::{Fill, SegmentFile};
+use super::format::{self, Change, FRAME_HEADER_BYTES, FrameEncoder, SEGMENT_HEADER_BYTES, Splice};
+use super::index::{Index, OFFSET_MAX};
+use super::preallocator::Preallocator;
+use super::recovery::Recovered;
+
+/// Bytes that an operation takes in a frame.
+fn frame_bytes(operation: &Operation) -> u64 {
+    match operation {
+        Operation::Records(records) => records_bytes(records),
+        Operation::Truncate(_) => format::record_bytes(0) as u64,
+        Operation::Purge(_) => format::record_bytes(format::PURGE_BYTES) as u64,
+    }
+}
+
+fn records_bytes(records: &[Record]) -> u64 {
+    records
+        .iter()
+        .map(|record| format::record_bytes(record.payload.len()) as u64)
+        .sum()
+}
+
+/// The writer task's current activity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Idle,
+    /// Syncing earlier frames. Appends without fsync may continue.
+    Syncing,
+    /// Writing a frame. Other writes must queue.
+    Writing,
+}
+
+pub(super) type SyncWaiter = oneshot::Sender<io::Result<()>>;
+
+pub(super) struct State {
+    pub(super) memory: LogCache,
+    index: Index,
+    queue: VecDeque<Batch>,
+    /// The number of queued truncations. Until they are written, the index may hold truncated records.
+    truncations_queued: usize,
+    pub(super) phase: Phase,
+    poison: Option<Poison>,
+
+    segments: VecDeque<Arc<SegmentFile>>,
+    /// The offset of the next frame in the last segment.
+    offset: u64,
+    ready: Option<Arc<SegmentFile>>,
+    preparing: Option<oneshot::Receiver<io::Result<Arc<SegmentFile>>>>,
+    /// Durable frames in the last segment.
+    durable_frames: u64,
+    /// Segments with frames that were written and not synced, oldest first.
+    unsynced: Vec<Arc<SegmentFile>>,
+
+    frame_next: u64,
+    /// The last frame known to be on disk.
+    frame_synced: u64,
+    index_synced: u64,
+    /// The oldest segment that the purge in the frame being written still needs.
+    purge_written: Option<u64>,
+    /// The oldest segment that the last durable purge still needs. Earlier segments may be dropped.
+    purge_durable: u64,
+    pub(super) sync_waiters: Vec<SyncWaiter>,
+    buffer: AlignedBuffer,
+    marker: ShutdownMarker,
+    pub(super) faults: Option<Faults>,
+    pub(super) throttle: Throttle,
+}
+
+/// The end of the written log when a sync started.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SyncPoint {
+    frame: u64,
+    index: u64,
+}
+
+impl State {
+    pub(super) fn new(
+        directory: &Path,
+        recovered: Recovered,
+        marker: ShutdownMarker,
+        options: &Options,
+    ) -> Self {
+        let Recovered {
+            index,
+            segments,
+            offset,
+            ready,
+            frame_next,
+            ..
+        } = recovered;
+        State {
+            memory: LogCache::new(
+                index.purged(),
+                index.last(),
+                index.start(),
+                options.recent_bytes_max,
+            ),
+            index_synced: index.last().map_or(0, |last| last.index),
+            index,
+            queue: VecDeque::new(),
+            truncations_queued: 0,
+            phase: Phase::Idle,
+            poison: None,
+            segments,
+            offset,
+            ready,
+            preparing: None,
+            durable_frames: 0,
+            unsynced: Vec::new(),
+            frame_next,
+            frame_synced: frame_next - 1,
+            purge_written: None,
+            purge_durable: 0,
+            sync_waiters: Vec::new(),
+            buffer: AlignedBuffer::new(),
+            marker,
+            faults: options.faults.clone(),
+            throttle: Throttle::new(directory),
+        }
+    }
+
+    pub(super) fn poison(&self) -> Option<io::Error> {
+        self.poison.as_ref().map(Poison::error)
+    }
+
+    /// Makes all later operations fail. The first error is retained.
+    pub(super) fn set_poison(&mut self, action: &str, error: &io::Error) -> io::Error {
+        self.poison
+            .get_or_insert_with(|| Poison::new(self.throttle.directory(), action, error))
+            .error()
+    }
+
+    pub(super) fn synced(&self) -> u64 {
+        self.index_synced
+    }
+
+    /// The size of all segments in use, counting only the written part of the last one.
+    pub(super) fn bytes(&self) -> u64 {
+        let full: u64 = self.segments.iter().map(|segment| segment.bytes()).sum();
+        full - self.tail().bytes() + self.offset
+    }
+
+    /// The segment that receives the next frame. An open log always has one.
+    pub(super) fn tail(&self) -> &Arc<SegmentFile> {
+        &self.segments[self.segments.len() - 1]
+    }
+
+    /// Queues an operation for the writer task and makes it visible to readers. If the log is poisoned, returns `done`
+    /// with the error.
+    pub(super) fn queue(
+        &mut self,
+        operation: Operation,
+        sync: bool,
+        done: Done,
+    ) -> Option<(Done, io::Error)> {
+        if let Some(error) = self.poison() {
+            return Some((done, error));
+        }
+        match &operation {
+            Operation::Records(records) => self.memory.append(records),
+            Operation::Truncate(last) => {
+                self.memory.truncate_after(*last);
+                self.truncations_queued += 1;
+            }
+            Operation::Purge(through) => self.memory.purge(*through),
+        }
+        self.queue.push_back(Batch {
+            operation,
+            sync,
+            done,
+        });
+        None
+    }
+
+    /// The offset of the next frame in the last segment.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Dequeues the batches of the next frame, up to the soft size limit. Also returns the frame's size.
+    pub(super) fn take_batches(&mut self) -> (Vec<Batch>, u64) {
+        let header_bytes = FRAME_HEADER_BYTES as u64;
+        let bytes_max = limits::LOG_FRAME_BYTES_SOFT as u64 - header_bytes;
+        let (batches, bytes) = queue::take_group(&mut self.queue, frame_bytes, bytes_max);
+        self.truncations_queued -= queue::truncations(&batches);
+        (batches, header_bytes + bytes)
+    }
+
+    /// Requeues batches that must wait. Returns whether a purge was moved ahead of them.
+    pub(super) fn requeue(&mut self, batches: Vec<Batch>) -> bool {
+        self.truncations_queued += queue::truncations(&batches);
+        queue::requeue(&mut self.queue, batches)
+    }
+
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(super) fn take_queue(&mut self) -> VecDeque<Batch> {
+        self.truncations_queued = 0;
+        std::mem::take(&mut self.queue)
+    }
+
+    /// Whether `records`, none of which needs an fsync, can be written immediately.
+    pub(super) fn can_write_inline(
+        &mut self,
+        records: &[Record],
+        preallocator: &Preallocator,
+    ) -> bool {
+        if self.phase == Phase::Writing || !self.queue.is_empty() || !self.marker.admits_unsynced()
+        {
+            return false;
+        }
+        let bytes = FRAME_HEADER_BYTES as u64 + records_bytes(records);
+        if bytes > limits::LOG_FRAME_BYTES_LARGE as u64 || !self.throttle.admits(Priority::Data) {
+            return false;
+        }
+        self.prepare_ahead(preallocator);
+        let fits = self.fits_in_tail(bytes) || (self.rotate_to_ready() && self.fits_in_tail(bytes));
+        fits && self.allocate(bytes, Priority::Data).is_ok()
+    }
+
+    /// Writes `records` through the page cache. The caller must have checked `can_write_inline`.
+    pub(super) fn write_inline(&mut self, records: &[Record]) -> io::Result<()> {
+        let result = self.write_records_inline(records);
+        match result {
+            Ok(()) => {
+                self.evict();
+                Ok(())
+            }
+            Err(error) => Err(self.set_poison("writing to the log", &error)),
+        }
+    }
+
+    fn write_records_inline(&mut self, records: &[Record]) -> io::Result<()> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let splices = self.encode_records(&mut buffer, records);
+        let result = self.write_buffered(&buffer, &splices);
+        self.buffer = buffer;
+        result
+    }
+
+    fn encode_records<'r>(
+        &mut self,
+        buffer: &mut AlignedBuffer,
+        records: &'r [Record],
+    ) -> Vec<Splice<'r>> {
+        let tail = self.tail().clone();
+        let mut encoder =
+            FrameEncoder::new(buffer, tail.seed, self.offset).splicing(limits::SHARED_BYTES_MIN);
+        for record in records {
+            push(
+                &mut encoder,
+                &mut self.index,
+                tail.sequence,
+                format::change_of(record),
+            );
+        }
+        encoder.finish(self.frame_next, self.frame_synced)
+    }
+
+    /// Encodes `batches` as the next frame and updates the index. The buffer must come from [`State::take_buffer`].
+    pub(super) fn encode_batches(&mut self, buffer: &mut AlignedBuffer, batches: &[Batch]) {
+        let tail = self.tail().clone();
+        let mut encoder = FrameEncoder::new(buffer, tail.seed, self.offset);
+        for batch in batches {
+            match &batch.operation {
+                Operation::Records(records) => {
+                    for record in records {
+                        let change = format::change_of(record);
+                        push(&mut encoder, &mut self.index, tail.sequence, change);
+                    }
+                }
+                Operation::Truncate(last) => {
+                    let change = Change::Truncate { last: *last };
+                    push(&mut encoder, &mut self.index, tail.sequence, change);
+                    let end = self.index.last().map_or(0, |last| last.index);
+                    self.index_synced = self.index_synced.min(end);
+                }
+                Operation::Purge(through) => {
+                    let last = self.index.last().max_by_index(Some(*through));
+                    let change = |oldest_segment| Change::Purge {
+                        through: *through,
+                        oldest_segment,
+                        last: last.unwrap_or(*through),
+                    };
+                    // Update the index first: it determines the oldest segment still needed.
+                    let _ = self.index.apply(&change(0), tail.sequence, 0);
+                    let oldest = self.index.oldest_segment().unwrap_or(tail.sequence);
+                    encoder.push(change(oldest));
+                    self.purge_written = Some(oldest);
+                }
+            }
+        }
+        encoder.finish(self.frame_next, self.frame_synced);
+    }
+
+    pub(super) fn take_buffer(&mut self) -> AlignedBuffer {
+        std::mem::take(&mut self.buffer)
+    }
+
+    pub(super) fn return_buffer(&mut self, mut buffer: AlignedBuffer) {
+        buffer.shrink(limits::LOG_FRAME_BYTES_LARGE);
+        self.buffer = buffer;
+    }
+
+    /// Writes an encoded frame through the page cache, at the offset it was encoded for.
+    pub(super) fn write_buffered(
+        &mut self,
+        frame: &[u8],
+        splices: &[Splice<'_>],
+    ) -> io::Result<()> {
+        fault::check(&self.faults, Access::Write)?;
+        let bytes = self.tail().write_spliced_at(frame, splices, self.offset)?;
+        self.advance(bytes);
+        self.mark_tail_unsynced();
+        Ok(())
+    }
+
+    /// Counts the frame just written.
+    pub(super) fn advance(&mut self, frame_bytes: u64) {
+        self.throttle.consume(frame_bytes);
+        self.offset += frame_bytes;
+        self.frame_next += 1;
+    }
+
+    pub(super) fn mark_tail_unsynced(&mut self) {
+        let tail = self.tail();
+        if self
+            .unsynced
+            .last()
+            .is_none_or(|last| last.sequence != tail.sequence)
+        {
+            let tail = tail.clone();
+            self.unsynced.push(tail);
+        }
+    }
+
+    pub(super) fn has_unsynced(&self) -> bool {
+        !self.unsynced.is_empty()
+    }
+
+    /// Starts a sync. Returns the segments to sync and the point that will then be durable. The next frame starts on a
+    /// new block, so that a synced block is never rewritten.
+    pub(super) fn start_sync(&mut self) -> (Vec<Arc<SegmentFile>>, SyncPoint) {
+        self.align();
+        (std::mem::take(&mut self.unsynced), self.sync_point())
+    }
+
+    pub(super) fn align(&mut self) {
+        self.offset = self.offset.next_multiple_of(BLOCK_BYTES as u64);
+    }
+
+    pub(super) fn sync_point(&self) -> SyncPoint {
+        SyncPoint {
+            frame: self.frame_next - 1,
+            index: self.index.last().map_or(0, |last| last.index),
+        }
+    }
+
+    /// Records that the log is durable up to `sync_point`.
+    pub(super) fn finish_sync(&mut self, point: SyncPoint) {
+        self.frame_synced = self.frame_synced.max(point.frame);
+        self.index_synced = self.index_synced.max(point.index);
+    }
+
+    /// Records that the log is durable through the frame just written, including purges.
+    pub(super) fn finish_durable(&mut self) {
+        self.durable_frames += 1;
+        self.finish_sync(self.sync_point());
+        if let Some(oldest) = self.purge_written.take() {
+            self.purge_durable = oldest;
+        }
+    }
+
+    pub(super) fn request_sync(&mut self) -> oneshot::Receiver<io::Result<()>> {
+        let (sender, receiver) = oneshot::channel();
+        match self.poison() {
+            // The receiver is still alive, so the send cannot fail.
+            Some(error) => drop(sender.send(Err(error))),
+            None => self.sync_waiters.push(sender),
+        }
+        receiver
+    }
+
+    /// Evicts old records from memory once they can be read from disk.
+    pub(super) fn evict(&mut self) {
+        if self.truncations_queued == 0
+            && let Some(last) = self.index.last()
+        {
+            self.memory.evict(last.index);
+        }
+    }
+
+    /// Returns the segment and offset of a record on disk.
+    pub(super) fn locate(&self, index: u64) -> Option<(Arc<SegmentFile>, u64)> {
+        let (sequence, offset) = self.index.locate(index)?;
+        let first = self.segments.front()?.sequence;
+        let at = usize::try_from(sequence.checked_sub(first)?).ok()?;
+        Some((self.segments.get(at)?.clone(), offset))
+    }
+
+    /// Removes and returns the segments that hold no live record, oldest first.
+    pub(super) fn detach_purged(&mut self) -> Vec<Arc<SegmentFile>> {
+        let mut dropped = Vec::new();
+        while self.segments.len() > 1
+            && self
+                .segments
+                .front()
+                .is_some_and(|segment| segment.sequence < self.purge_durable)
+        {
+            dropped.extend(self.segments.pop_front());
+        }
+        dropped
+    }
+
+    /// Whether a frame of `bytes` fits in the last segment. A frame too large for any segment extends the current file.
+    pub(super) fn fits_in_tail(&self, bytes: u64) -> bool {
+        let tail = self.tail();
+        let end = self.offset.next_multiple_of(BLOCK_BYTES as u64)
+            + bytes.next_multiple_of(BLOCK_BYTES as u64);
+        end <= tail.bytes()
+            || (bytes > tail.capacity() && end <= OFFSET_MAX && self.tail_has_space())
+    }
+
+    /// Allocates blocks for a frame that extends the last segment. Other frames use preallocated blocks.
+    pub(super) fn allocate(&self, bytes: u64, priority: Priority) -> io::Result<()> {
+        let (tail, block) = (self.tail(), BLOCK_BYTES as u64);
+        let end = self.offset.next_multiple_of(block) + bytes.next_multiple_of(block);
+        match end > tail.bytes() {
+            true => tail.allocate(self.offset, end - self.offset, priority.reserve_bytes()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the last segment has unused bytes. A full file, even an externally truncated one, is not extended.
+    fn tail_has_space(&self) -> bool {
+        self.offset < self.tail().bytes()
+    }
+
+    /// Requests the next segment once the last one is half full.
+    pub(super) fn prepare_ahead(&mut self, preallocator: &Preallocator) {
+        if let Some(receiver) = &mut self.preparing {
+            match receiver.try_recv() {
+                Ok(None) => {}
+                Ok(Some(Ok(segment))) => {
+                    self.ready = Some(segment);
+                    self.preparing = None;
+                }
+                // Tried again, and reported, when the segment is needed.
+                Ok(Some(Err(_))) | Err(_) => self.preparing = None,
+            }
+        }
+        let half = SEGMENT_HEADER_BYTES + self.tail().capacity() / 2;
+        if self.ready.is_none() && self.preparing.is_none() && self.offset > half {
+            self.preparing = Some(preallocator.prepare(self.tail().sequence + 1, self.fill()));
+        }
+    }
+
+    /// Chooses how to preallocate the next segment from the last one's sync rate. Zero-filling doubles the bytes
+    /// written, but saves a journal commit for each durable frame.
+    fn fill(&self) -> Fill {
+        match self.durable_frames * limits::LOG_UNZEROED_BYTES_PER_SYNC > self.offset {
+            true => Fill::Zeros,
+            false => Fill::Reserved,
+        }
+    }
+
+    /// Returns the receiver for the next segment, requesting the segment if necessary.
+    pub(super) fn take_preparing(
+        &mut self,
+        preallocator: &Preallocator,
+    ) -> oneshot::Receiver<io::Result<Arc<SegmentFile>>> {
+        let next = self.tail().sequence + 1;
+        self.preparing
+            .take()
+            .unwrap_or_else(|| preallocator.prepare(next, self.fill()))
+    }
+
+    pub(super) fn set_ready(&mut self, segment: Arc<SegmentFile>) {
+        self.ready = Some(segment);
+    }
+
+    /// Rotates to the next segment if it is ready.
+    pub(super) fn rotate_to_ready(&mut self) -> bool {
+        let Some(next) = self.ready.take() else {
+            return false;
+        };
+        assert_eq!(
+            next.sequence,
+            self.tail().sequence + 1,
+            "segment numbers are consecutive"
+        );
+        self.segments.push_back(next);
+        self.durable_frames = 0;
+        self.offset = SEGMENT_HEADER_BYTES;
+        true
+    }
+
+    pub(super) fn mark_relaxed(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+        self.marker.relax()
+    }
+
+    pub(super) fn mark_synced(&mut self) {
+        if self.phase == Phase::Idle && self.poison.is_none() && !self.has_unsynced() {
+            self.marker.report_synced();
+        }
+    }
+
+    pub(super) fn mark_loss_persisted(&mut self) -> io::Result<()> {
+        self.marker.loss_persisted()
+    }
+
+    pub(super) fn mark_closed(&mut self) -> io::Result<()> {
+        self.marker.close(self.frame_next)
+    }
+}
+
+/// Adds a change to the frame and the index. Append order was validated on arrival, so the index cannot reject the
+/// change.
+fn push<'a>(
+    encoder: &mut FrameEncoder<'_, 'a>,
+    index: &mut Index,
+    sequence: u64,
+    change: Change<'a>,
+) {
+    let offset = encoder.push(change);
+    if let Err(expected) = index.apply(&change, sequence, offset) {
+        panic!("a record was written where index {expected} should be");
+    }
+}

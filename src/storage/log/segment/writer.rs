@@ -1,0 +1,315 @@
+//! The writer task: handles durable frames, syncs and the writes queued after them. Each iteration writes at most one
+//! frame.
+
+use std::io;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::base::disk;
+use crate::base::limits;
+use crate::rt::file::{self, AlignedBuffer, BLOCK_BYTES};
+use crate::rt::{self, blocking};
+use crate::storage::log::fault::{self, Access};
+use crate::storage::log::queue::{self, Batch};
+use crate::storage::log::signal::Signal;
+use crate::storage::log::space::{Priority, Shortage};
+
+use super::file::SegmentFile;
+use super::format::SEGMENT_HEADER_BYTES;
+use super::index::OFFSET_MAX;
+use super::state::Phase;
+use super::{Shared, preallocator};
+
+/// Runs until the log's handle is dropped.
+pub(super) async fn run(signal: Rc<Signal>, log: Weak<Shared>) {
+    loop {
+        // Held only while there is work, so that dropping the handle drops the log.
+        {
+            let Some(shared) = log.upgrade() else { return };
+            while shared.step().await {}
+        }
+        signal.wait().await;
+    }
+}
+
+impl Shared {
+    /// Performs one write or sync. Returns `false` if there was no work.
+    async fn step(&self) -> bool {
+        if self.state.borrow().poison().is_some() {
+            self.fail_all();
+            return false;
+        }
+        if self.state.borrow().has_queued() {
+            self.write_next().await;
+            return true;
+        }
+        if !self.state.borrow().sync_waiters.is_empty() {
+            self.sync_for_waiters().await;
+            return true;
+        }
+        false
+    }
+
+    /// Fails all queued batches and sync waiters with the poison error.
+    fn fail_all(&self) {
+        let (queue, waiters, error) = {
+            let mut state = self.state.borrow_mut();
+            let Some(error) = state.poison() else { return };
+            let waiters = std::mem::take(&mut state.sync_waiters);
+            (state.take_queue(), waiters, error)
+        };
+        for batch in queue {
+            (batch.done)(Err(clone_error(&error)));
+        }
+        for waiter in waiters {
+            // The waiter may have been dropped.
+            let _ = waiter.send(Err(clone_error(&error)));
+        }
+    }
+
+    /// Writes the next frame from the queue and completes its batches.
+    async fn write_next(&self) {
+        let (mut batches, bytes) = {
+            let mut state = self.state.borrow_mut();
+            state.phase = Phase::Writing;
+            state.take_batches()
+        };
+        let priority = queue::priority(&batches);
+        let result = match self.reserve_space(bytes, priority).await {
+            Ok(None) => self.write_frame(&batches, bytes).await,
+            // On an error, these batches fail with the rest of the queue.
+            Ok(Some(shortage)) => {
+                self.requeue_and_wait(std::mem::take(&mut batches), shortage)
+                    .await
+            }
+            Err(error) => Err(error),
+        };
+        {
+            let mut state = self.state.borrow_mut();
+            state.phase = Phase::Idle;
+            match &result {
+                Ok(()) => state.evict(),
+                Err(error) => drop(state.set_poison("writing to the log", error)),
+            }
+        }
+        for batch in batches {
+            (batch.done)(match &result {
+                Ok(()) => Ok(()),
+                Err(error) => Err(clone_error(error)),
+            });
+        }
+    }
+
+    async fn write_frame(&self, batches: &[Batch], bytes: u64) -> io::Result<()> {
+        let sync = batches.iter().any(|batch| batch.sync);
+        if let Some(Some(marking)) = (!sync).then(|| self.state.borrow_mut().mark_relaxed()) {
+            marking.await?;
+        }
+        let large = bytes > limits::LOG_FRAME_BYTES_LARGE as u64;
+        let mut buffer = self.state.borrow_mut().take_buffer();
+        let direct = {
+            let mut state = self.state.borrow_mut();
+            let direct = match sync && !large && !state.has_unsynced() {
+                true => state.tail().direct_fd(),
+                false => None,
+            };
+            if direct.is_some() {
+                state.align();
+            }
+            state.encode_batches(&mut buffer, batches);
+            direct
+        };
+        if direct.is_some() {
+            return self.write_direct(buffer).await;
+        }
+        self.write_buffered(buffer, large).await?;
+        if sync {
+            self.sync_unsynced().await?;
+            self.state.borrow_mut().finish_durable();
+        }
+        Ok(())
+    }
+
+    /// Writes an encoded frame with direct I/O. All earlier frames must be synced.
+    async fn write_direct(&self, mut buffer: AlignedBuffer) -> io::Result<()> {
+        let (segment, offset, faults) = {
+            let state = self.state.borrow();
+            (state.tail().clone(), state.offset(), state.faults.clone())
+        };
+        fault::check(&faults, Access::WriteDurable)?;
+        let Some(fd) = segment.direct_fd() else {
+            return Err(io::Error::other("the segment has no direct descriptor"));
+        };
+        let write_syncs =
+            segment.syncs_with_write() || buffer.len() <= limits::LOG_FRAME_BYTES_SMALL;
+        let is_short = buffer.len() <= limits::INLINE_SYNC_BYTES_MAX;
+        let is_blocking = !write_syncs && is_short && blocking::is_allowed();
+        buffer.pad_to(BLOCK_BYTES);
+        let (bytes, started) = (buffer.len(), Instant::now());
+        let (written, buffer) = match is_blocking {
+            true => blocking::write(fd, buffer, offset).await,
+            false => file::write_direct(fd, buffer, offset, write_syncs).await,
+        };
+        self.state.borrow_mut().return_buffer(buffer);
+        let written = written?;
+        if written != bytes {
+            return Err(io::Error::new(
+                io::ErrorKind::WriteZero,
+                format!("only {written} of {bytes} bytes were written"),
+            ));
+        }
+        // Inject sync faults even if the write needs no separate fsync.
+        fault::check(&faults, Access::Sync)?;
+        if !write_syncs && !is_blocking {
+            file::fdatasync(fd).await?;
+        }
+        blocking::record_latency(started.elapsed());
+        segment.record_end(offset + bytes as u64);
+        let mut state = self.state.borrow_mut();
+        state.advance(bytes as u64);
+        state.finish_durable();
+        Ok(())
+    }
+
+    /// Writes an encoded frame through the page cache. Large frames are written off the executor.
+    async fn write_buffered(&self, buffer: AlignedBuffer, large: bool) -> io::Result<()> {
+        if !large {
+            let mut state = self.state.borrow_mut();
+            let result = state.write_buffered(&buffer, &[]);
+            state.return_buffer(buffer);
+            return result;
+        }
+        let (segment, offset, faults) = {
+            let state = self.state.borrow();
+            (state.tail().clone(), state.offset(), state.faults.clone())
+        };
+        fault::check(&faults, Access::Write)?;
+        let (result, buffer) = file::blocking(move || {
+            let result = segment.write_at(&buffer, offset);
+            (result, buffer)
+        })
+        .await;
+        let mut state = self.state.borrow_mut();
+        let bytes = buffer.len() as u64;
+        state.return_buffer(buffer);
+        result?;
+        state.advance(bytes);
+        state.mark_tail_unsynced();
+        Ok(())
+    }
+
+    /// Reserves space for a frame of `bytes`, waiting for a new segment if necessary, or returns the shortage. No part
+    /// of the frame has been written yet, so a shortage leaves the log intact.
+    async fn reserve_space(&self, bytes: u64, priority: Priority) -> io::Result<Option<Shortage>> {
+        if bytes > OFFSET_MAX - 2 * SEGMENT_HEADER_BYTES {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("a log record of {bytes} bytes is too large for a segment"),
+            ));
+        }
+        if !self.state.borrow().throttle.admits(priority) {
+            return Ok(Some(Shortage::Allowance));
+        }
+        let rotated = self.rotate_for(bytes).await;
+        let mut state = self.state.borrow_mut();
+        let allocated = match rotated {
+            // If no segment can be created, control and purge frames extend the last one.
+            Err(error) if priority == Priority::Data || !disk::is_shortage(&error) => Err(error),
+            _ => state.allocate(bytes, priority),
+        };
+        match allocated {
+            Err(error) if disk::is_shortage(&error) => return Ok(Some(Shortage::System(error))),
+            allocated => allocated?,
+        }
+        if priority == Priority::Data || !state.has_queued() {
+            state.throttle.resume();
+        }
+        Ok(None)
+    }
+
+    /// Rotates to the next segment unless a frame of `bytes` fits in the last one.
+    async fn rotate_for(&self, bytes: u64) -> io::Result<()> {
+        loop {
+            let receiver = {
+                let mut state = self.state.borrow_mut();
+                state.prepare_ahead(&self.preallocator);
+                match state.fits_in_tail(bytes) {
+                    true => return Ok(()),
+                    false if state.rotate_to_ready() => continue,
+                    false => state.take_preparing(&self.preallocator),
+                }
+            };
+            let segment = file::receive_from_thread(receiver).await;
+            let segment = segment.unwrap_or_else(|| Err(preallocator::thread_exited()))?;
+            self.state.borrow_mut().set_ready(segment);
+        }
+    }
+
+    /// Requeues `batches` and sleeps until the next attempt.
+    async fn requeue_and_wait(&self, batches: Vec<Batch>, shortage: Shortage) -> io::Result<()> {
+        let (delay, (segments, point)) = {
+            let mut state = self.state.borrow_mut();
+            let is_overtaken = state.requeue(batches);
+            let delay = state.throttle.wait(shortage)?;
+            if is_overtaken {
+                return Ok(());
+            }
+            (delay, state.start_sync())
+        };
+        // Sync earlier writes now, so that the wait does not delay their durability.
+        self.sync_segments(&segments).await?;
+        self.state.borrow_mut().finish_sync(point);
+        rt::sleep(delay).await;
+        Ok(())
+    }
+
+    /// Syncs earlier writes for the sync waiters. Appends without fsync continue meanwhile.
+    async fn sync_for_waiters(&self) {
+        let (segments, point, waiters) = {
+            let mut state = self.state.borrow_mut();
+            state.phase = Phase::Syncing;
+            let waiters = std::mem::take(&mut state.sync_waiters);
+            let (segments, point) = state.start_sync();
+            (segments, point, waiters)
+        };
+        let result = self.sync_segments(&segments).await;
+        let result = {
+            let mut state = self.state.borrow_mut();
+            state.phase = Phase::Idle;
+            match result {
+                Ok(()) => {
+                    state.finish_sync(point);
+                    Ok(())
+                }
+                Err(error) => Err(state.set_poison("syncing the log", &error)),
+            }
+        };
+        for waiter in waiters {
+            // The waiter may have been dropped.
+            let _ = waiter.send(match &result {
+                Ok(()) => Ok(()),
+                Err(error) => Err(clone_error(error)),
+            });
+        }
+    }
+
+    async fn sync_unsynced(&self) -> io::Result<()> {
+        let (segments, _) = self.state.borrow_mut().start_sync();
+        self.sync_segments(&segments).await
+    }
+
+    async fn sync_segments(&self, segments: &[Arc<SegmentFile>]) -> io::Result<()> {
+        let faults = self.state.borrow().faults.clone();
+        for segment in segments {
+            fault::check(&faults, Access::Sync)?;
+            file::fdatasync(segment.buffered_fd()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Copies the kind and message, since `io::Error` is not `Clone`.
+fn clone_error(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
+}

@@ -1,0 +1,332 @@
+//! The shutdown marker beside a log: the machine boot in which the log was last open, whether it was
+//! closed cleanly, and whether it held records acknowledged before fsync.
+//!
+//! A text file, replaced by rename and synced. Only the `relaxed` digit is overwritten in place, which needs
+//! neither a descriptor nor disk space. The core's helper thread does that, in order, since a disk may stall.
+//! ```text
+//! version 2
+//! boot 6f1c0f3e-...        the kernel's boot id
+//! relaxed 0|1              1: set before a record is acknowledged without fsync, cleared after a quiet period
+//! clean 0|<n>              n > 0: closed cleanly, n is the end (frame sequence, or index + 1)
+//! lost 0|1                 1: a crash may have lost acknowledged records; recorded nowhere else
+//! ```
+//!
+//! Version 1 lacks the last line.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::base::error::Fatal;
+use crate::base::limits::{MARKER_QUIET_S_MAX, MARKER_QUIET_S_MIN};
+use crate::rt;
+
+use super::directory;
+
+const FILE: &str = "mark";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Content {
+    boot: String,
+    relaxed: bool,
+    clean: u64,
+    lost: bool,
+}
+
+/// The marker's content when the log was opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PreviousShutdown {
+    pub(crate) boot_changed: bool,
+    pub(crate) relaxed: bool,
+    /// The end of the log, if it was closed cleanly.
+    pub(crate) clean: Option<u64>,
+    /// An earlier open detected a possible loss of acknowledged records, which is not yet persisted elsewhere.
+    lost: bool,
+}
+
+/// The shutdown marker of an open log.
+pub(crate) struct ShutdownMarker {
+    directory: PathBuf,
+    content: Content,
+    /// The file and the offset of the `relaxed` digit, once it has been written.
+    digit: Option<(Arc<File>, u64)>,
+    quiet: QuietPeriod,
+}
+
+/// Decides when `relaxed` is cleared. Setting it again delays a write by an fsync, so the period doubles
+/// while unsynced writes keep returning.
+struct QuietPeriod {
+    /// Seconds since the last unsynced record.
+    elapsed_s: u32,
+    required_s: u32,
+}
+
+impl QuietPeriod {
+    const NEW: QuietPeriod = QuietPeriod {
+        elapsed_s: MARKER_QUIET_S_MAX,
+        required_s: MARKER_QUIET_S_MIN,
+    };
+
+    #[inline]
+    fn restart(&mut self) {
+        let elapsed_s = std::mem::take(&mut self.elapsed_s);
+        if elapsed_s >= MARKER_QUIET_S_MAX {
+            self.required_s = MARKER_QUIET_S_MIN;
+        } else if elapsed_s >= self.required_s {
+            self.required_s = (2 * self.required_s).min(MARKER_QUIET_S_MAX);
+        }
+    }
+
+    /// Counts a second. Returns whether the period is over.
+    fn tick(&mut self) -> bool {
+        self.elapsed_s = self.elapsed_s.saturating_add(1);
+        self.elapsed_s >= self.required_s
+    }
+}
+
+impl ShutdownMarker {
+    /// Reads the previous process's marker. A missing or unparsable marker (the log is new, or the file was deleted) is
+    /// treated as the worst case.
+    pub(crate) fn read(
+        directory: &Path,
+        boot_id: Option<&str>,
+    ) -> Result<(Self, PreviousShutdown), Fatal> {
+        let boot = match boot_id {
+            Some(id) => id.to_owned(),
+            None => kernel_boot_id(),
+        };
+        let path = directory.join(FILE);
+        let previous = match fs::read_to_string(&path) {
+            Ok(text) => match parse(&text) {
+                Some(last) => PreviousShutdown {
+                    boot_changed: last.boot != boot,
+                    relaxed: last.relaxed,
+                    clean: (last.clean > 0).then_some(last.clean),
+                    lost: last.lost,
+                },
+                None => {
+                    tracing::warn!(file = %path.display(), "unreadable shutdown marker: assuming an unclean shutdown");
+                    PreviousShutdown::WORST
+                }
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => PreviousShutdown::WORST,
+            Err(error) => return Err(Fatal::io("reading", path, error)),
+        };
+        let content = Content {
+            boot,
+            // `open` is called only after all recovered records are synced.
+            relaxed: false,
+            clean: 0,
+            lost: false,
+        };
+        let marker = ShutdownMarker {
+            directory: directory.to_owned(),
+            content,
+            digit: None,
+            quiet: QuietPeriod::NEW,
+        };
+        Ok((marker, previous))
+    }
+
+    /// Marks the log as open in this boot. Call after the recovered records are synced and before the first write. This
+    /// erases the evidence of a crash, so `lost` is stored until [`ShutdownMarker::loss_persisted`].
+    pub(crate) fn open(&mut self, lost: bool) -> io::Result<()> {
+        self.content.lost = lost;
+        self.store()
+    }
+
+    /// Clears `lost` once the caller has persisted the possible loss elsewhere.
+    pub(crate) fn loss_persisted(&mut self) -> io::Result<()> {
+        if !self.content.lost {
+            return Ok(());
+        }
+        self.content.lost = false;
+        self.store()
+    }
+
+    /// Whether a record may be acknowledged without fsync. If so, the quiet period restarts.
+    #[inline]
+    pub(crate) fn admits_unsynced(&mut self) -> bool {
+        if self.content.relaxed {
+            self.quiet.restart();
+        }
+        self.content.relaxed
+    }
+
+    /// Sets `relaxed` if necessary. The log must not write until the returned future resolves.
+    pub(crate) fn relax(&mut self) -> Option<impl Future<Output = io::Result<()>> + use<>> {
+        self.quiet.restart();
+        let write = (!self.content.relaxed).then(|| self.digit_writer(true))?;
+        Some(rt::file::blocking(move || write()?.sync_data()))
+    }
+
+    /// See [`Log::report_synced`](super::Log::report_synced). Best effort: a marker that stays set is safe.
+    pub(crate) fn report_synced(&mut self) {
+        if self.quiet.tick() && self.content.relaxed {
+            let (write, path) = (self.digit_writer(false), self.directory.join(FILE));
+            // Use a separate descriptor, so that this sync cannot consume the error of a later `relax`.
+            rt::file::in_background(move || {
+                drop(write().and_then(|_| File::open(path)?.sync_data()))
+            });
+        }
+    }
+
+    /// Changes `relaxed` in memory, and returns the blocking write.
+    fn digit_writer(&mut self, relaxed: bool) -> impl FnOnce() -> io::Result<Arc<File>> + use<> {
+        let (file, offset) = self.digit.clone().expect("the marker is open");
+        self.content.relaxed = relaxed;
+        move || {
+            file.write_all_at(&[b'0' + u8::from(relaxed)], offset)?;
+            Ok(file)
+        }
+    }
+
+    /// Records a clean shutdown at `end`, which is nonzero.
+    pub(crate) fn close(&mut self, end: u64) -> io::Result<()> {
+        self.content.clean = end.max(1);
+        self.store()
+    }
+
+    fn store(&mut self) -> io::Result<()> {
+        let partial = self.directory.join("mark.partial");
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&partial)?;
+        let Content {
+            boot,
+            relaxed,
+            clean,
+            lost,
+        } = &self.content;
+        let (relaxed, lost) = (u8::from(*relaxed), u8::from(*lost));
+        let head = format!("version 2\nboot {boot}\nrelaxed ");
+        let text = format!("{head}{relaxed}\nclean {clean}\nlost {lost}\n");
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()?;
+        fs::rename(&partial, self.directory.join(FILE))?;
+        self.digit = Some((Arc::new(file), head.len() as u64));
+        directory::sync(&self.directory)?;
+        // Holds a block for the next change, which may come when the disk is full. Best effort.
+        let _ = fs::write(partial, "\n");
+        Ok(())
+    }
+}
+
+impl PreviousShutdown {
+    const WORST: PreviousShutdown = PreviousShutdown {
+        boot_changed: true,
+        relaxed: true,
+        clean: None,
+        lost: false,
+    };
+
+    /// Whether records acknowledged before fsync may be lost: the machine crashed during the last run, or during an
+    /// earlier one whose loss was never persisted. Always false for a new log.
+    pub(crate) fn acknowledged_may_be_lost(&self, is_new: bool) -> bool {
+        let crashed = self.boot_changed && self.relaxed && self.clean.is_none();
+        !is_new && (crashed || self.lost)
+    }
+}
+
+fn parse(text: &str) -> Option<Content> {
+    let mut lines = text.lines();
+    let mut field = |name: &str| -> Option<String> {
+        let (key, value) = lines.next()?.split_once(' ')?;
+        (key == name).then(|| value.to_owned())
+    };
+    let version: u8 = field("version")?.parse().ok()?;
+    if !(1..=2).contains(&version) {
+        return None;
+    }
+    Some(Content {
+        boot: field("boot")?,
+        relaxed: field("relaxed")? == "1",
+        clean: field("clean")?.parse().ok()?,
+        lost: version > 1 && field("lost")? == "1",
+    })
+}
+
+/// The kernel's boot id. If it is unreadable, every start conservatively counts as a new boot.
+fn kernel_boot_id() -> String {
+    match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
+        Ok(id) => id.trim().to_owned(),
+        Err(_) => format!("unknown-{}", crate::base::clock::now_us()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quiet_period_grows_while_unsynced_writes_return() {
+        let mut quiet = QuietPeriod::NEW;
+        let mut seconds_after_write = |idle_s: u32| {
+            for _ in 0..idle_s {
+                quiet.tick();
+            }
+            quiet.restart();
+            (1..).find(|_| quiet.tick()).unwrap()
+        };
+        let periods = [0; 7].map(&mut seconds_after_write);
+        assert_eq!(periods[..6], [2, 4, 8, 16, 32, 60]);
+        assert_eq!(periods[6], MARKER_QUIET_S_MIN);
+        assert_eq!(seconds_after_write(10), 4);
+        assert_eq!(seconds_after_write(60), MARKER_QUIET_S_MIN);
+    }
+
+    #[test]
+    fn the_helper_thread_writes_the_digit_in_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = || ShutdownMarker::read(directory.path(), Some("boot")).unwrap();
+        let (mut marker, _) = read();
+        marker.open(false).unwrap();
+        rt::file::run_test(async {
+            assert!(!marker.admits_unsynced());
+            marker.relax().unwrap().await.unwrap();
+            assert!(marker.admits_unsynced() && marker.relax().is_none());
+
+            let (resume, resumed) = crossbeam::channel::bounded::<()>(1);
+            rt::file::in_background(move || resumed.recv().unwrap());
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
+            assert!(!marker.admits_unsynced());
+            assert!(read().1.relaxed, "the helper thread is blocked");
+            let set = marker.relax().unwrap();
+            resume.send(()).unwrap();
+            set.await.unwrap();
+            assert!(read().1.relaxed);
+
+            (0..MARKER_QUIET_S_MAX).for_each(|_| marker.report_synced());
+            rt::file::blocking(|| ()).await;
+            assert!(!read().1.relaxed);
+        });
+    }
+
+    #[test]
+    fn a_version_1_marker_is_parsed() {
+        let first = "version 1\nboot abc\nrelaxed 1\nclean 7\n";
+        let content = Content {
+            boot: "abc".to_owned(),
+            relaxed: true,
+            clean: 7,
+            lost: false,
+        };
+        assert_eq!(parse(first), Some(content.clone()));
+        let second = first.replace("version 1", "version 2") + "lost 1\n";
+        let lost = true;
+        assert_eq!(parse(&second), Some(Content { lost, ..content }));
+        for invalid in [
+            "version 2\nboot abc\nrelaxed 1\nclean 7\n",
+            "version 3\n",
+            "",
+        ] {
+            assert_eq!(parse(invalid), None);
+        }
+    }
+}

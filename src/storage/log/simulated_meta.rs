@@ -1,0 +1,92 @@
+//! The meta store in a simulation: rows in memory, with a disk's delays.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::base::error::Fatal;
+use crate::rt::sim;
+
+type Rows = BTreeMap<String, Vec<u8>>;
+
+/// The disk of a node's meta store, which outlives its processes.
+#[derive(Default)]
+pub struct MetaDisk {
+    rows: RefCell<Rows>,
+    /// The rows that survive a crash.
+    durable_rows: RefCell<Rows>,
+    /// Planted bug: votes are acknowledged without fsync. The first vote is synced, and each later one only when the
+    /// next is written. A crash thus leaves an older vote; a missing vote would be detected at startup.
+    pub is_unsynced: Cell<bool>,
+}
+
+impl MetaDisk {
+    /// Simulates a machine crash.
+    pub fn crash(&self) {
+        if self.is_unsynced.get() {
+            *self.rows.borrow_mut() = self.durable_rows.borrow().clone();
+        }
+    }
+
+    /// The value of `key` that would survive a crash.
+    pub fn durable(&self, key: &str) -> Option<Vec<u8>> {
+        self.durable_rows.borrow().get(key).cloned()
+    }
+
+    /// Erases the disk.
+    pub fn wipe(&self) {
+        self.rows.take();
+        self.durable_rows.take();
+    }
+
+    fn persist(&self, key: String, value: Vec<u8>) {
+        let before = self.rows.borrow_mut().insert(key.clone(), value.clone());
+        let synced = match before {
+            Some(before) if self.is_unsynced.get() && key == "vote" => before,
+            _ => value,
+        };
+        self.durable_rows.borrow_mut().insert(key, synced);
+    }
+}
+
+/// The simulated counterpart of the on-disk meta store.
+pub struct Meta(Rc<MetaDisk>);
+
+impl Meta {
+    /// Returns an empty store, for callers outside a simulation.
+    ///
+    /// # Errors
+    /// None.
+    pub fn open(_directory: &Path) -> Result<Meta, Fatal> {
+        Ok(Meta::on(Rc::default()))
+    }
+
+    /// The store on this disk.
+    pub fn on(disk: Rc<MetaDisk>) -> Meta {
+        Meta(disk)
+    }
+
+    /// The value last written under `key`.
+    pub fn get(&self, key: &str) -> Option<Vec<u8>> {
+        self.0.rows.borrow().get(key).cloned()
+    }
+
+    /// Writes and syncs. A crash can occur before the write, or between the write and its acknowledgement.
+    ///
+    /// # Errors
+    /// None.
+    pub fn put(&self, key: &str, value: Vec<u8>) -> impl Future<Output = io::Result<()>> + use<> {
+        let (disk, key) = (self.0.clone(), key.to_owned());
+        async move {
+            let half = Duration::from_micros(20 + sim::below(1500));
+            sim::Sleep::new(half).await;
+            sim::storage::Device::Votes.healthy().await;
+            disk.persist(key, value);
+            sim::Sleep::new(half).await;
+            Ok(())
+        }
+    }
+}

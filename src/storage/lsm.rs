@@ -1,0 +1,279 @@
+//! Opens fjall databases: creation is atomic, and corruption is returned as an error.
+//!
+//! fjall 3.1.13 creates its files one by one, including the version marker. After a kill in between, it mistakes the
+//! directory for another release's. It also panics on some corrupt lengths. This module hides both from users.
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::fs;
+use std::io;
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, resume_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::time::Duration;
+
+use fjall::{Database, DatabaseBuilder, Keyspace, PersistMode};
+
+use crate::base::disk;
+use crate::base::error::{Fatal, system_error};
+
+/// Opens or creates the database in `path`. Blocks.
+///
+/// A new database is built in a temporary sibling directory and then renamed; after a kill, the next call deletes the
+/// leftover. An existing database is read from the disk, not from the page cache.
+///
+/// # Errors
+/// `Fatal::Setup` if it is locked or was written by another release, `Fatal::Corrupt` if it is corrupt.
+pub fn open(
+    path: &Path,
+    configure: impl Fn(DatabaseBuilder<Database>) -> DatabaseBuilder<Database>,
+) -> Result<Database, Fatal> {
+    let open = |path: &Path| {
+        configure(Database::builder(path))
+            .open()
+            .map_err(|error| fatal(path, error))
+    };
+    guarded(path, || {
+        if is_missing(path).map_err(|error| Fatal::io("reading", path, error))? {
+            let temp = temp_path(path);
+            clear(&temp).map_err(|error| Fatal::io("removing", &temp, error))?;
+            drop(open(&temp)?);
+            publish(&temp, path).map_err(|error| Fatal::io("making", path, error))?;
+        } else {
+            // A write that failed was not acknowledged, and fjall truncates what is left of it.
+            disk::drop_cache(path, &mut || Ok(()))
+                .map_err(|error| Fatal::io("syncing", path, error))?;
+        }
+        open(path)
+    })
+}
+
+/// Syncs the journal, and waits until the keyspace's memtable is flushed to tables.
+///
+/// # Errors
+/// `Poisoned` if the flush fails.
+pub fn flush(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+    database.persist(PersistMode::SyncAll)?;
+    keyspace.rotate_memtable()?;
+    while keyspace.sealed_memtable_count() > 0 {
+        // Detects a failed flush, which would otherwise make this loop endless.
+        database.persist(PersistMode::Buffer)?;
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    Ok(())
+}
+
+/// Returns the underlying OS error, if any, so that a shortage can be recognized.
+pub fn io_error(error: fjall::Error) -> io::Error {
+    system_error(&error).unwrap_or_else(|| io::Error::other(error))
+}
+
+/// A failure to reopen a database, as an I/O error. A shortage keeps its error number.
+pub fn reopen_error(error: Fatal) -> io::Error {
+    match error {
+        Fatal::Io { source, .. } if disk::is_shortage(&source) => source,
+        other => io::Error::other(other),
+    }
+}
+
+/// Runs `work`, which reads the database at `path`, and reports a storage engine panic as corruption.
+///
+/// # Errors
+/// The error of `work`, or `Fatal::Corrupt` if it panics.
+pub fn guarded<T>(path: &Path, work: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
+    let guarded = Guarded {
+        path: path.to_owned(),
+        message: String::new(),
+    };
+    let outer = GUARDED.replace(Some(guarded));
+    let result = catch_unwind(AssertUnwindSafe(work));
+    let guarded = GUARDED.replace(outer);
+    match (result, guarded) {
+        (Ok(result), _) => result,
+        (Err(panic), Some(mut guarded)) => {
+            if guarded.message.is_empty() {
+                guarded.message = panic_message(&*panic).to_owned();
+            }
+            Err(guarded.fatal())
+        }
+        (Err(panic), None) => resume_unwind(panic),
+    }
+}
+
+/// Converts a storage engine error to a [`Fatal`].
+pub fn fatal(path: &Path, error: fjall::Error) -> Fatal {
+    match error {
+        fjall::Error::Io(error) => Fatal::io("using the database in", path, error),
+        fjall::Error::Locked => Fatal::Setup(format!(
+            "the database in {} is in use by another process: stop it, or give this node its own directory",
+            path.display()
+        )),
+        fjall::Error::InvalidVersion(Some(_)) => Fatal::Setup(format!(
+            "the database in {} was written by another release of fjall: start the release that wrote it",
+            path.display()
+        )),
+        other => match system_error(&other) {
+            Some(error) => Fatal::io("using the database in", path, error),
+            None => Fatal::Corrupt {
+                what: format!("the database in {}: {other}", path.display()),
+            },
+        },
+    }
+}
+
+thread_local! {
+    /// The database path and panic message of this thread's current [`guarded`] call.
+    static GUARDED: RefCell<Option<Guarded>> = const { RefCell::new(None) };
+}
+
+struct Guarded {
+    path: PathBuf,
+    /// Empty before a panic.
+    message: String,
+}
+
+impl Guarded {
+    fn fatal(&self) -> Fatal {
+        Fatal::Corrupt {
+            what: format!("the database in {}: {}", self.path.display(), self.message),
+        }
+    }
+}
+
+fn panic_message(payload: &dyn Any) -> &str {
+    let text = payload.downcast_ref::<&str>().copied();
+    let owned = payload.downcast_ref::<String>().map(String::as_str);
+    text.or(owned).unwrap_or("the storage engine panicked")
+}
+
+/// Installs a panic hook that records panics inside [`guarded`], with their location, instead of printing them. Other
+/// panics go to the previous hook. The hook is process-wide, so only a binary should install it.
+pub fn quiet_panics() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let previous_hook = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            let recorded = GUARDED.try_with(|guarded| {
+                let mut guarded = guarded.borrow_mut();
+                guarded.as_mut().map(|guarded| record_panic(guarded, panic))
+            });
+            if !matches!(recorded, Ok(Some(()))) {
+                previous_hook(panic);
+            }
+        }));
+    });
+}
+
+fn record_panic(guarded: &mut Guarded, panic: &PanicHookInfo<'_>) {
+    if !guarded.message.is_empty() {
+        // While unwinding, fjall 3.1.13 unwraps a lock that its first panic poisoned, so Rust is about to abort. Report
+        // the corruption and exit instead.
+        eprintln!("quorate: {}", guarded.fatal());
+        // SAFETY: `_exit` terminates the process without running any more of its code.
+        unsafe { libc::_exit(1) };
+    }
+    let message = panic_message(panic.payload());
+    guarded.message = match panic.location() {
+        Some(at) => format!("{message} ({}:{})", at.file(), at.line()),
+        None => message.to_owned(),
+    };
+}
+
+/// Whether `path` is missing or an empty directory.
+fn is_missing(path: &Path) -> io::Result<bool> {
+    match fs::read_dir(path) {
+        Ok(mut entries) => Ok(entries.next().transpose()?.is_none()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// The directory in which a new database is built.
+fn temp_path(path: &Path) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(".new");
+    path.with_file_name(name)
+}
+
+fn clear(temp: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(temp) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Syncs a directory, and all that is in it.
+fn sync_all(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => sync_all(&entry.path())?,
+            false => fs::File::open(entry.path())?.sync_all()?,
+        }
+    }
+    fs::File::open(directory)?.sync_all()
+}
+
+/// Durably renames a complete database to its final path.
+fn publish(temp: &Path, path: &Path) -> io::Result<()> {
+    // fjall does not sync everything when it closes.
+    sync_all(temp)?;
+    // The target is missing or an empty directory.
+    fs::rename(temp, path)?;
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::KeyspaceCreateOptions;
+
+    use super::*;
+
+    #[test]
+    fn an_interrupted_creation_is_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows");
+        // As fjall leaves it before it writes its version.
+        fs::create_dir_all(temp_path(&path)).unwrap();
+        fs::write(temp_path(&path).join("version"), b"").unwrap();
+        let database = open(&path, |builder| builder).unwrap();
+        let rows = database
+            .keyspace("rows", KeyspaceCreateOptions::default)
+            .unwrap();
+        rows.insert("a", "b").unwrap();
+        drop((rows, database));
+        let database = open(&path, |builder| builder).unwrap();
+        let rows = database
+            .keyspace("rows", KeyspaceCreateOptions::default)
+            .unwrap();
+        assert_eq!(rows.get("a").unwrap().as_deref(), Some(&b"b"[..]));
+        assert!(!temp_path(&path).exists());
+    }
+
+    #[test]
+    fn an_empty_version_marker_is_corruption() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows");
+        drop(open(&path, |builder| builder).unwrap());
+        fs::write(path.join("version"), b"").unwrap();
+        let Err(error) = open(&path, |builder| builder) else {
+            panic!("opened without a version")
+        };
+        assert!(matches!(error, Fatal::Corrupt { .. }), "{error}");
+    }
+
+    #[test]
+    fn a_storage_engine_panic_is_reported_as_corruption() {
+        let fail = || -> String {
+            let result: Result<(), Fatal> = guarded(Path::new("/data"), || panic!("level count"));
+            result.unwrap_err().to_string()
+        };
+        assert!(fail().starts_with("data corruption: the database in /data: level count"));
+        quiet_panics();
+        assert!(fail().starts_with("data corruption: the database in /data: level count (src/"));
+        guarded(Path::new("/data"), || Ok(())).unwrap();
+    }
+}
