@@ -12,8 +12,8 @@ use super::queues::{self, QueueHistory};
 use super::{registers, transactions};
 use crate::failure::Mounted;
 use crate::kit::{Cluster, SMALL_LOG, SeededRng, seed_from_env};
-use crate::order::key::KeyModel;
-use crate::order::transaction::{Recorder, expect_valid};
+use crate::node::order::key::KeyModel;
+use crate::node::order::transaction::{Recorder, expect_valid};
 
 /// Sets the seed, to repeat a run as far as timing allows.
 const SEED_VARIABLE: &str = "QUORATE_FAULTS_SEED";

@@ -9,7 +9,7 @@ use porcupine_rs::{CheckResult, Operation};
 
 use super::client::{Client, Outcome, Run};
 use crate::kit::{NodeEndpoint, SeededRng};
-use crate::order::key::{
+use crate::node::order::key::{
     KeyId, KeyModel, KeyOp, expect_linearizable, random_op, with_a_stale_read, with_result,
 };
 
@@ -67,6 +67,6 @@ pub fn run_client(
 /// Checks that every key is linearizable, and that the checker detects a planted stale read.
 pub fn check(history: &[Operation<KeyModel>]) {
     expect_linearizable(history);
-    let corrupted = crate::order::key::check(&with_a_stale_read(history));
+    let corrupted = crate::node::order::key::check(&with_a_stale_read(history));
     assert_ne!(corrupted, CheckResult::Ok);
 }

@@ -7,7 +7,7 @@ use adya::Workload;
 use super::client::{Client, Outcome, Run};
 use crate::history::{Kind, MicroOp};
 use crate::kit::{NodeEndpoint, SeededRng, Value};
-use crate::order::transaction::{
+use crate::node::order::transaction::{
     Recorder, command, multi_key_command, random_transaction, with_result, with_results,
 };
 

@@ -2,6 +2,7 @@
 //! writes.
 
 mod backend;
+mod crash;
 mod descriptors;
 mod disk;
 mod host;

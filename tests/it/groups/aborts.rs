@@ -4,7 +4,7 @@ use super::{
     add_learners, await_groups, await_healthy, await_log, await_reply, back_up, destroy, expect,
     expect_exit, restore, split_command, split_off, status,
 };
-use crate::http::{Client, Events};
+use crate::api::http::{Client, Events};
 use crate::kit::{Cluster, Connection, command, eventually, format_reply, free_port, ok, program};
 
 const NO_SPLIT: &str = "-ERR no split is waiting";

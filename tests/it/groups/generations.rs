@@ -3,7 +3,7 @@
 use super::{
     await_groups, await_reply, back_up, destroy, expect, expect_exit, recover, restore, split_off,
 };
-use crate::http::{Client, Events, HttpResponse};
+use crate::api::http::{Client, Events, HttpResponse};
 use crate::kit::{Cluster, free_port, ok, program};
 
 const FEED: [&str; 2] = ["--change-feed-size", "1mb"];

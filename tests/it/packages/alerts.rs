@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::root;
+use crate::api::http::Client;
 use crate::clients::run;
-use crate::http::Client;
 use crate::kit::{Cluster, eventually, free_port, ok};
 
 const RULES: &str = include_str!("../../../packaging/alerts.yml");

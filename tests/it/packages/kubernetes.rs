@@ -9,8 +9,8 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::{can_isolate, root};
+use crate::api::http::Client;
 use crate::clients::run;
-use crate::http::Client;
 use crate::kit::{
     Cluster, Node, PEER_OFFSET, Value, bulk, eventually, free_port, ok, program, skip,
 };

@@ -2,6 +2,7 @@
 //! rules.
 
 mod alerts;
+mod installs;
 mod kubernetes;
 
 use std::collections::BTreeSet;
@@ -11,8 +12,8 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::api::http;
 use crate::clients::run;
-use crate::http;
 use crate::kit::{program, skip};
 
 fn root() -> &'static Path {

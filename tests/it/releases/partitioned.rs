@@ -6,10 +6,10 @@ use std::path::Path;
 use quorate::catalog::version::NEWEST;
 
 use super::binary;
+use crate::api::http::{Client, Events};
 use crate::groups::{
     await_groups, await_reply, back_up, destroy, expect_exit, recover, restore, split_off,
 };
-use crate::http::{Client, Events};
 use crate::kit::{Cluster, eventually, free_port, integer, program};
 
 /// A key of each group. Nodes 0 to 2 are the first group, and nodes 3 to 5 the second.

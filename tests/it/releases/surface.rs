@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::RELEASES;
 use super::fixture::path;
-use crate::http::{self, HttpResponse};
+use crate::api::http::{self, HttpResponse};
 use crate::kit::{Server, Value, program};
 
 // Compiling these unchanged is the check.

@@ -9,7 +9,7 @@ use redis::geo::{Coord, RadiusOptions, RadiusOrder, RadiusSearchResult, Unit};
 use redis::streams::{StreamMaxlen, StreamReadOptions, StreamReadReply};
 use redis::{ConnectionLike, RedisResult, ValueType};
 
-use crate::embedded::register;
+use crate::api::embedded::register;
 use crate::kit::free_port;
 
 /// Settings, a pipeline, a scan, a transaction and a script.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate::{ChangeSet, Event, Gone, Node, Reply};
 
-use crate::embedded::register;
+use crate::api::embedded::register;
 use crate::kit::{
     Server, TestClient, Value, bulk, eventually, free_port, integer, ok, run_to_exit,
 };

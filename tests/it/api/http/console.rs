@@ -25,7 +25,7 @@ fn every_view_opens_in_chromium() {
     }
     assert_eq!(wire.call(&[&b"SET"[..], b"\xff\0", b"binary"]), ok());
     assert_eq!(wire.run("CLIENT SETNAME watcher"), ok());
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/http/console.js");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/console.js");
     let screenshot_dir = std::env::var("QUORATE_PICTURES").ok();
     let mut args = vec![
         script.display().to_string(),

@@ -46,7 +46,7 @@ fn replay_holds_a_bounded_part_of_the_log() {
 
 #[test]
 fn a_node_that_stops_under_back_pressure_releases_its_directory() {
-    crate::embedded::register();
+    crate::api::embedded::register();
     let folder = tempfile::tempdir().unwrap();
     let start = |cores| {
         let builder = Node::builder().dir(folder.path()).cores(cores);

@@ -24,7 +24,7 @@ use crate::kit::{Server, TestClient, for_each_core_count, format_reply};
 
 /// Every script, in order of its name.
 fn scripts() -> Vec<PathBuf> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/acl/scripts");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/command/acl/scripts");
     let items = fs::read_dir(folder).expect("the folder is there");
     let mut paths: Vec<PathBuf> = items.map(|item| item.expect("an item").path()).collect();
     paths.sort();

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use quorate::base::config::is_secret;
 
-use crate::http::Client;
+use crate::api::http::Client;
 use crate::kit::{Node, eventually, format_reply, free_port, ok, program, run_to_exit};
 
 /// Part of every secret here.

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 use std::process::Command;
 
-use crate::http::{self, HttpResponse};
+use crate::api::http::{self, HttpResponse};
 use crate::kit::{Server, Value, bulk, eventually, ok, program};
 
 /// Sequences that some parsers treat as a line break.

@@ -1,6 +1,6 @@
 //! `min-durability`. The tests set it to `all` and stop a voter: a write that escapes the minimum then succeeds.
 
-use crate::http::Client;
+use crate::api::http::Client;
 use crate::kit::{
     Cluster, Connection, Redis, Server, TEST_TIMEOUT, bulk, eventually, free_port, integer, ok,
 };

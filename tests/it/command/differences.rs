@@ -358,7 +358,7 @@ fn a_redis_replica_is_not_sent_published_messages() {
 
 #[test]
 fn a_redis_replica_is_not_sent_values_of_custom_types() {
-    crate::embedded::register();
+    crate::api::embedded::register();
     let (directory, port, redis) = (tempfile::tempdir().unwrap(), free_port(), Redis::start());
     let node = quorate::Node::builder()
         .dir(directory.path())

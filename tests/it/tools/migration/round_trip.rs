@@ -28,7 +28,7 @@ fn pinned(name: &str) -> Option<PathBuf> {
 }
 
 fn round_trip(server: &Path, seed: u64, options: &[&str]) {
-    let script = root().join("tests/it/migration/round_trip/main.py");
+    let script = root().join("tests/it/tools/migration/round_trip/main.py");
     let mut args =
         Vec::from([path_str(&script), path_str(program()), path_str(server)].map(String::from));
     args.push(format!("--seed={seed}"));

@@ -82,7 +82,11 @@ fn dropped_writes_are_counted_by_reason_and_survive_a_restart() {
     };
     expect_counted(&mut ours);
     assert_eq!(source.highest_acknowledged(), complete);
-    let metrics = || crate::http::Client::at(http).request("GET /metrics").text();
+    let metrics = || {
+        crate::api::http::Client::at(http)
+            .request("GET /metrics")
+            .text()
+    };
     let port = listener.local_addr().unwrap().port();
     let link = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{port}\"}}");
     let text = metrics();

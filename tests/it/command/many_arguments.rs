@@ -50,7 +50,7 @@ fn huge_requests_work_across_shards_in_multi_over_http_and_after_a_restart() {
     wire.call(&request(&["RPUSH", "queued"], "x"));
     assert_eq!(wire.run("EXEC").elements(), [integer(COUNT as i64)]);
     let body = serde_json::to_string(&request(&["RPUSH", "posted"], "x")).unwrap();
-    let response = crate::http::Client::at(port).command("", &body);
+    let response = crate::api::http::Client::at(port).command("", &body);
     assert_eq!(response.json()["result"], COUNT);
     server.kill();
     server.launch_with_cores(3);

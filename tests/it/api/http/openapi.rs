@@ -15,7 +15,7 @@ fn the_api_conforms_to_its_openapi_document() {
         wire.run(line);
     }
     let url = format!("http://127.0.0.1:{}/v1/openapi.json", client.port);
-    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/http/schemathesis.toml");
+    let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/api/http/schemathesis.toml");
     let args = ["--config-file", config.to_str().unwrap(), "run", &url];
     run(Path::new("schemathesis"), &args.map(String::from), None);
     assert_eq!(wire.run("PING"), crate::kit::Value::Simple("PONG".into()));

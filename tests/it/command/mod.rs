@@ -1,0 +1,18 @@
+//! Commands whose behaviour depends on a running node.
+
+mod acl;
+mod blocking;
+mod differences;
+mod differential;
+mod every_command;
+mod expiry;
+mod many_arguments;
+mod newer_commands;
+mod script_diagnostics;
+mod script_limits;
+mod scripts;
+mod sort;
+mod streams;
+mod time_limits;
+mod transactions;
+mod user_text;

@@ -1,0 +1,5 @@
+//! Pub/sub, client-side caching and eventual databases.
+
+mod eventual;
+mod pubsub;
+mod tracking;

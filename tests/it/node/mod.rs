@@ -1,0 +1,10 @@
+//! The request path: ordering, shards, pauses, memory limits and durability.
+
+mod memory;
+mod memory_freed;
+mod min_durability;
+pub mod order;
+mod pause;
+mod reads;
+mod replay_memory;
+mod shards;

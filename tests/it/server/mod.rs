@@ -1,0 +1,13 @@
+//! Connections, settings and the lifecycle of the process.
+
+mod backpressure;
+mod config_files;
+mod connections;
+mod large_values;
+mod lifecycle;
+mod protocol;
+mod redaction;
+mod service;
+mod settings;
+mod tls;
+mod unix_socket;
