@@ -297,7 +297,7 @@ fn keys(args: Args<'_>, found: &mut Vec<usize>) -> KeyScope {
 const fn placeholder(id: u16, name: &'static str, flags: Flags) -> Spec {
     Spec {
         keys: Keys::Custom(keys),
-        summary: "Stands in the log for a command of the application. Internal.",
+        summary: "Carries a custom command in the log. Internal.",
         ..Spec::on_key(Group::Scripting, id, name, -2, flags)
     }
 }
@@ -318,6 +318,7 @@ pub fn spec(
     Spec {
         keys,
         summary,
+        // Logged scripts can read this text, so it must not change.
         complexity: "As the application says.",
         route: match flags.has(Flags::WRITE) {
             true => Route::Write,

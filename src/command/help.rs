@@ -2,26 +2,37 @@
 
 use std::sync::LazyLock;
 
+use crate::catalog::version;
 use crate::net::resp::Reply;
 
+use super::docs::Docs;
 use super::spec::Spec;
 use super::syntax::usage;
 use super::table::public;
 
 /// Lists a container's subcommands with their summaries. Empty for any other command.
 pub fn help(container: &str) -> Reply<'static> {
-    static LINES: LazyLock<Vec<(&str, Vec<String>)>> = LazyLock::new(|| {
-        public()
-            .filter(|spec| !spec.subcommands.is_empty())
-            .map(|spec| (spec.name, help_lines(spec)))
-            .collect()
+    help_at(container, version::NEWEST)
+}
+
+/// Like [`help`], with the summaries of a cluster version.
+pub(super) fn help_at(container: &str, version: u16) -> Reply<'static> {
+    type Containers = Vec<(&'static str, Vec<String>)>;
+    static LINES: LazyLock<[Containers; 2]> = LazyLock::new(|| {
+        [version::SECOND, version::THIRD].map(|version| {
+            public()
+                .filter(|spec| !spec.subcommands.is_empty())
+                .map(|spec| (spec.name, help_lines(spec, version)))
+                .collect()
+        })
     });
-    let lines = LINES.iter().find(|(name, _)| *name == container);
+    let containers = &LINES[usize::from(version >= version::THIRD)];
+    let lines = containers.iter().find(|(name, _)| *name == container);
     let lines = lines.map_or(&[][..], |(_, lines)| lines.as_slice());
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
 }
 
-fn help_lines(container: &Spec) -> Vec<String> {
+fn help_lines(container: &Spec, version: u16) -> Vec<String> {
     let name = container.name.to_uppercase();
     let mut lines = vec![format!(
         "{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"
@@ -29,7 +40,7 @@ fn help_lines(container: &Spec) -> Vec<String> {
     for spec in container.subcommands {
         let short = spec.name.split_once('|').map_or(spec.name, |(_, sub)| sub);
         lines.push(short.to_uppercase() + &usage(spec.name));
-        lines.push(format!("    {}", spec.summary));
+        lines.push(format!("    {}", Docs::of(spec, version).summary));
     }
     lines
 }

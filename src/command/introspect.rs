@@ -8,7 +8,8 @@ use crate::catalog::version;
 use crate::net::resp::{Args, Error, Reply, parse_int};
 
 use super::access::Access;
-use super::help::help;
+use super::docs::Docs;
+use super::help::help_at;
 use super::resolve::{by_full_name, resolve};
 use super::spec::{Category, Flags, Group, Keys, Spec};
 use super::syntax::arguments;
@@ -46,7 +47,7 @@ pub(super) fn command_at(args: Args<'_>, version: u16) -> Result<Reply<'static>,
         b"getkeysandflags" => keys(args.skip(2), version, |key, access| {
             Reply::Array(vec![Reply::bulk_owned(key), names(access.flags())])
         })?,
-        b"help" => help("command"),
+        b"help" => help_at("command", version),
         _ => return Err(Error::SYNTAX),
     })
 }
@@ -283,15 +284,16 @@ fn docs_of(specs: impl Iterator<Item = &'static Spec>, version: u16) -> Reply<'s
 }
 
 fn docs(spec: &'static Spec, version: u16) -> Reply<'static> {
+    let docs = Docs::of(spec, version);
     let mut map = vec![
         text("summary"),
-        text(spec.summary),
+        text(docs.summary),
         text("since"),
         text(spec.since),
         text("group"),
         text(group(spec.group)),
         text("complexity"),
-        text(spec.complexity),
+        text(docs.complexity),
     ];
     if let Some((_, since, instead)) = DEPRECATED.iter().find(|one| one.0 == spec.name) {
         let flags = Reply::Set(vec![Reply::Simple("deprecated")]);

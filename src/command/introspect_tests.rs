@@ -50,7 +50,7 @@ fn docs_has_redis_shape() {
     assert_eq!(bytes("command docs nosuch", Protocol::Resp3), "%0 ");
     assert_eq!(
         bytes("command docs ping", Protocol::Resp3),
-        "%1 $4 ping %5 $7 summary $41 Returns the server's liveliness response. \
+        "%1 $4 ping %5 $7 summary $40 Replies with PONG, or with its argument. \
          $5 since $5 1.0.0 $5 group $10 connection $10 complexity $4 O(1) \
          $9 arguments *1 %4 $4 name $7 message $4 type $6 string $12 display_text $7 message \
          $5 flags ~1 +optional "

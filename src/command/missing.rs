@@ -61,9 +61,6 @@ mod tests {
                 "{name}"
             );
         }
-        assert!(
-            MISSING.split(' ').is_sorted(),
-            "and no name stands there twice"
-        );
+        assert!(MISSING.split(' ').is_sorted(), "the list must be sorted");
     }
 }

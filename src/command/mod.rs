@@ -27,6 +27,7 @@ mod blocking;
 mod confinement;
 mod context;
 pub mod custom;
+mod docs;
 mod eval;
 mod eventual;
 mod expiry;

@@ -23,28 +23,6 @@ can call. *Eventual* marks the data commands that an [eventual database](eventua
 const QUORATE_ONLY: &str =
     "raft with client|consistency client|durability latency|stages object|version";
 
-/// The page's wording for summaries that are frozen in the table: see [`Spec::summary`].
-const REWORDED: &str = "\
-bgrewriteaof Starts a checkpoint, after which the log is compacted.
-bgsave Starts a checkpoint.
-cluster|myshardid Returns the cluster id, which is the id of the only shard.
-object|version Returns a number that changes whenever the key does.
-psync Starts a full or partial resync, then streams changes.
-raft|addpeer Adds a running node as a learner, and promotes it once it has caught up.
-raft|demote Demotes a voter to learner.
-raft|digest Returns the last index at which the replicas matched, and any divergence.
-raft|promote Promotes a learner to voter once it has caught up.
-raft|transfer Transfers leadership, by default to the most up-to-date voter.
-replconf Configures a replication connection.
-replicaof Replicates from another server, or stops replicating.
-restore-asking RESTORE, for tools that migrate keys within Redis Cluster.
-sentinel A container for Sentinel's discovery commands.
-shutdown Persists acknowledged writes and stops the node.
-slaveof Replicates from another server, or stops replicating.
-sync Sends the dataset as an RDB stream.
-waitaof Blocks until the connection's writes are fsynced locally and on the given number of replicas.
-wait Blocks until the given number of replicas have the connection's writes.";
-
 fn row(spec: &Spec) -> String {
     let mut words: Vec<&str> = spec.name.split('|').collect();
     let name = words.join(" ").to_uppercase();
@@ -55,10 +33,7 @@ fn row(spec: &Spec) -> String {
         true => format!("**`{name}{}`**", usage(spec.name).replace('|', "\\|")),
         false => format!("`{name}`"),
     };
-    let full_name = spec.name.replace("raft|", "raft");
-    let reworded = REWORDED.lines().filter_map(|line| line.split_once(' '));
-    let mut reworded = reworded.filter(|one| one.0.replace("raft|", "raft") == full_name);
-    let summary = reworded.next().map_or(spec.summary, |one| one.1);
+    let summary = spec.summary;
 
     // Whether a command is allowed is decided before its arguments are parsed.
     words.resize(words.len().max(spec.arity.unsigned_abs() as usize), "1");

@@ -47,7 +47,7 @@ const fn spec(id: u16, name: &'static str, since: &'static str) -> Spec {
         category: Category::NONE,
         route: Route::Write,
         since,
-        summary: "Follows another server, or stands on its own again.",
+        summary: "Replicates from another server, or stops replicating.",
         ..Spec::on_key(Group::Server, id, name, 3, REPLICAOF_FLAGS)
     }
 }
@@ -57,13 +57,13 @@ pub(super) const SPECS: &[Spec] = &[
     spec(SLAVEOF, "slaveof", "1.0.0"),
     Spec {
         complexity: "O(N) where N is the size of the data.",
-        summary: "Sends all data.",
+        summary: "Sends the dataset as an RDB stream.",
         ..session_spec(792, "sync", 1, Flags::NO_ASYNC_LOADING.or(Flags::NO_MULTI))
     },
     Spec {
         since: "2.8.0",
         complexity: "O(N) where N is the size of the data, or of what was missed.",
-        summary: "Sends all data, or what was missed, and then every change.",
+        summary: "Starts a full or partial resync, then streams changes.",
         ..session_spec(
             799,
             "psync",
@@ -73,7 +73,7 @@ pub(super) const SPECS: &[Spec] = &[
     },
     Spec {
         since: "3.0.0",
-        summary: "Says what the connection can take of the data.",
+        summary: "Sets the options of a replication connection.",
         ..session_spec(793, "replconf", -1, HELP.or(Flags::ALLOW_BUSY))
     },
     Spec {
@@ -83,7 +83,7 @@ pub(super) const SPECS: &[Spec] = &[
         flags: Flags::WRITE.or(Flags::NOSCRIPT),
         version: version::FIRST,
         complexity: "That of the commands.",
-        summary: "Carries out what a server that is followed has sent. Internal.",
+        summary: "Applies a batch of commands from the replication source. Internal.",
         ..spec(SOURCE_BATCH, "__follow", "7.2.0")
     },
 ];

@@ -283,7 +283,8 @@ pub struct Spec {
     /// The cluster version that introduced the command; see `catalog`.
     pub version: u16,
     pub complexity: &'static str,
-    /// Scripts can read it through `COMMAND DOCS`, so a released text must not change: replay would differ.
+    /// Scripts can read it through `COMMAND DOCS`, so a released text changes only with the cluster version
+    /// (`docs.rs`). The same holds for `complexity`.
     pub summary: &'static str,
     pub subcommands: &'static [Spec],
 }

@@ -100,7 +100,7 @@ pub(super) const SPECS: &[Spec] = &[
         route: Route::Read,
         handler: Some(refused),
         complexity: "O(1)",
-        summary: "Answers with an error. Internal.",
+        summary: "Returns its argument as an error. Internal.",
         ..INTERNAL
     },
 ];

@@ -29,42 +29,42 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
         "acl",
         -2,
         Flags::NONE,
-        "A container for Access List Control commands.",
+        "Groups the subcommands that manage users and permissions.",
     )
 }];
 
-const PER_USER: &str = "O(N). Where N is the number of configured users.";
+const PER_USER: &str = "O(N) for N users";
 
 const ACL: &[Spec] = &[
     Spec {
-        complexity: "O(1) since the categories and commands are a fixed set.",
+        complexity: "O(N) for N commands",
         ..sub(
             701,
             "acl|cat",
             -2,
             PLAIN,
-            "Lists the ACL categories, or the commands inside a category.",
+            "Names the commands of a permission category, or all categories if none is given.",
         )
     },
     Spec {
-        complexity: "O(1) amortized time considering the typical user.",
+        complexity: "O(N) for N users",
         ..sub(
             702,
             "acl|deluser",
             -3,
             ADMIN,
-            "Deletes ACL users, and terminates their connections.",
+            "Removes users from the cluster; clients logged in as them are disconnected.",
         )
     },
     Spec {
         since: "7.0.0",
-        complexity: "O(1).",
+        complexity: "O(N) for N arguments",
         ..sub(
             703,
             "acl|dryrun",
             -4,
             ADMIN,
-            "Simulates the execution of a command by a user, without executing the command.",
+            "Checks whether a user's rules would allow a given command.",
         )
     },
     sub(
@@ -72,16 +72,16 @@ const ACL: &[Spec] = &[
         "acl|genpass",
         -2,
         PLAIN,
-        "Generates a pseudorandom, secure password that can be used to identify ACL users.",
+        "Returns random hex digits for use as a password.",
     ),
     Spec {
-        complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
+        complexity: "O(N) for N rules of the user",
         ..sub(
             705,
             "acl|getuser",
             3,
             ADMIN,
-            "Lists the ACL rules of a user.",
+            "Describes one user: flags, password hashes and permissions.",
         )
     },
     Spec {
@@ -95,7 +95,7 @@ const ACL: &[Spec] = &[
             "acl|list",
             2,
             ADMIN,
-            "Dumps the effective rules in ACL file format.",
+            "Returns one line of rules per user, as an ACL file would hold it.",
         )
     },
     Spec {
@@ -105,17 +105,17 @@ const ACL: &[Spec] = &[
             "acl|load",
             2,
             ADMIN,
-            "Replaces the users of the cluster by those of the configured ACL file.",
+            "Reads this node's ACL file and replaces the cluster's users with it.",
         )
     },
     Spec {
-        complexity: "O(N) with N being the number of entries shown.",
+        complexity: "O(N) for N entries returned",
         ..sub(
             709,
             "acl|log",
             -2,
             ADMIN,
-            "Lists recent security events generated due to ACL rules.",
+            "Shows or clears this node's record of denied commands and failed logins.",
         )
     },
     Spec {
@@ -125,28 +125,28 @@ const ACL: &[Spec] = &[
             "acl|save",
             2,
             ADMIN,
-            "Saves the effective ACL rules in the configured ACL file.",
+            "Writes the cluster's users to this node's ACL file.",
         )
     },
     Spec {
-        complexity: "O(N). Where N is the number of rules provided.",
+        complexity: "O(N) for N rules",
         ..sub(
             711,
             "acl|setuser",
             -3,
             ADMIN,
-            "Creates and modifies an ACL user and its rules.",
+            "Applies rules to a new or existing user, cluster-wide.",
         )
     },
     Spec {
         complexity: PER_USER,
-        ..sub(712, "acl|users", 2, ADMIN, "Lists all ACL users.")
+        ..sub(712, "acl|users", 2, ADMIN, "Returns every user name.")
     },
     sub(
         713,
         "acl|whoami",
         2,
         PLAIN,
-        "Returns the authenticated username of the current connection.",
+        "Names the user that this connection acts as.",
     ),
 ];

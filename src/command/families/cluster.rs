@@ -26,7 +26,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "asking",
             1,
             Flags::FAST,
-            "Signals that the connection follows an -ASK redirect; there are none here.",
+            "Has no effect, because quorate sends no -ASK redirects.",
         )
     },
     Spec {
@@ -38,7 +38,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "cluster",
             -2,
             Flags::NONE,
-            "A container for commands that show the cluster.",
+            "Groups the subcommands that describe the topology to cluster clients.",
         )
     },
     Spec {
@@ -49,7 +49,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "raft",
             -2,
             Flags::NONE,
-            "A container for commands on the Raft group.",
+            "Groups the subcommands that inspect and administer Raft groups.",
         )
     },
     raft(540, "raftaddpeer", -2, ADD_PEER),
@@ -61,10 +61,10 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     query(546, "raftstats", 1, STATS),
 ];
 
-const ADD_PEER: &str = "Takes a running node in: a learner, and a voter once it has caught up.";
-const REMOVE_PEER: &str = "Removes a member from the cluster.";
-const PEERS: &str = "Returns the members of the cluster and what is known of each.";
-const LEADER: &str = "Returns the leader's address, or null where none is known.";
+const ADD_PEER: &str = "Adds a running node as a learner, and promotes it once it has caught up.";
+const REMOVE_PEER: &str = "Removes a member from this Raft group.";
+const PEERS: &str = "Lists this Raft group's members with their roles and replication progress.";
+const LEADER: &str = "Returns the address of this group's leader, or null if it is unknown.";
 const SNAPSHOT: &str = "Takes a checkpoint on this node and waits for it.";
 const STATE: &str = "Returns this node's role: leader, follower, candidate, learner, down.";
 const STATS: &str = "Returns this node's view of the Raft group, as INFO raft.";
@@ -72,7 +72,7 @@ const STATS: &str = "Returns this node's view of the Raft group, as INFO raft.";
 /// The spec of a read-only query.
 const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
-        complexity: "O(N) where N is the number of members",
+        complexity: "O(N) for N members",
         ..spec(id, name, arity, HELP, summary)
     }
 }
@@ -80,7 +80,7 @@ const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -
 /// The spec of an administrative command: a membership change, a leadership transfer or a checkpoint.
 const fn raft(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
-        complexity: "O(N) where N is what has to be sent or written before it holds",
+        complexity: "O(N) for N bytes to replicate or write",
         ..spec(id, name, arity, ADMIN.or(Flags::NO_MULTI), summary)
     }
 }
@@ -96,22 +96,21 @@ const RAFT: &[Spec] = &[
         527,
         "raft|promote",
         3,
-        "Gives a learner a vote, once it has caught up.",
+        "Promotes a learner to voter once it has caught up.",
     ),
-    raft(528, "raft|demote", 3, "Takes a voter's vote."),
+    raft(528, "raft|demote", 3, "Demotes a voter to learner."),
     raft(
         529,
         "raft|transfer",
         -2,
-        "Hands leadership to a voter: the one named, or the one that has most of the log.",
+        "Transfers leadership, by default to the most up-to-date voter.",
     ),
     raft(530, "raft|snapshot", 2, SNAPSHOT),
     query(
         531,
         "raft|digest",
         2,
-        "Returns how the members' digests compare: where they last agreed, and whether they \
-         ever differed.",
+        "Returns the last index at which the members' digests matched, and any divergence.",
     ),
     Spec {
         version: version::SECOND,
@@ -119,7 +118,7 @@ const RAFT: &[Spec] = &[
             533,
             "raft|split",
             -3,
-            "Makes learners a new group, which takes over a part of this group's slots; or aborts that.",
+            "Starts or aborts a split, in which learners form a new group with some of the slots.",
         )
     },
     Spec {
@@ -147,12 +146,7 @@ const fn replicas(id: u16, name: &'static str, since: &'static str) -> Spec {
     Spec {
         arity: 3,
         flags: Flags::ADMIN.or(Flags::STALE),
-        ..cluster(
-            id,
-            name,
-            since,
-            "Returns the members that follow the leader.",
-        )
+        ..cluster(id, name, since, "Lists the followers of the given leader.")
     }
 }
 
@@ -161,7 +155,7 @@ const CLUSTER: &[Spec] = &[
         502,
         "cluster|info",
         "3.0.0",
-        "Returns information about the state of the node's cluster.",
+        "Reports cluster health, slot coverage and node count.",
     ),
     Spec {
         flags: HELP,
@@ -169,7 +163,7 @@ const CLUSTER: &[Spec] = &[
             503,
             "cluster|slots",
             "3.0.0",
-            "Returns the leader as owner of all slots, and its followers.",
+            "Lists each slot range with its group's leader and followers.",
         )
     },
     Spec {
@@ -178,62 +172,60 @@ const CLUSTER: &[Spec] = &[
             504,
             "cluster|shards",
             "7.0.0",
-            "Returns the only shard there is: all slots, and the members.",
+            "Lists each Raft group with its slots and members.",
         )
     },
     cluster(
         505,
         "cluster|nodes",
         "3.0.0",
-        "Returns the members as lines of Redis Cluster's configuration.",
+        "Lists the nodes of all groups, one per line, in Redis Cluster's format.",
     ),
     cluster(506, "cluster|myid", "3.0.0", "Returns this node's id."),
     cluster(
         507,
         "cluster|myshardid",
         "7.2.0",
-        "Returns the id that all members have in common.",
+        "Returns the id of this node's Raft group.",
     ),
     Spec {
         since: "3.0.0",
-        complexity: "O(N) where N is the number of bytes in the key",
+        complexity: "O(N) for N bytes of the key",
         ..spec(
             508,
             "cluster|keyslot",
             3,
             Flags::STALE,
-            "Returns the hash slot of a key.",
+            "Computes which of the 16384 slots a key name maps to.",
         )
     },
     Spec {
         since: "3.0.0",
-        complexity: "O(N) where N is the number of keys in the slot's shard and database, \
-                     in slices between other requests",
+        complexity: "O(N) for N keys in the slot's shard, interleaved with other requests",
         ..spec(
             509,
             "cluster|countkeysinslot",
             3,
             Flags::STALE,
-            "Returns the number of keys in a hash slot.",
+            "Counts the keys that map to one slot.",
         )
     },
     Spec {
         since: "3.0.0",
-        complexity: "O(N) where N is the number of keys in the slot's shard and database, \
-                     in slices between other requests, until enough are found",
+        complexity: "At most O(N) for N keys in the slot's shard, interleaved with other requests",
         ..spec(
             510,
             "cluster|getkeysinslot",
             4,
             Flags::STALE,
-            "Returns keys in a hash slot.",
+            "Lists up to a given number of the keys that map to one slot.",
         )
     },
     cluster(
         512,
         "cluster|links",
         "7.0.0",
-        "Returns the connections to other members and from them.",
+        "Lists this node's inbound and outbound peer connections.",
     ),
     replicas(513, "cluster|replicas", "5.0.0"),
     replicas(514, "cluster|slaves", "3.0.0"),

@@ -43,9 +43,8 @@ const HANDSHAKE: Flags = QUICK
     .or(Flags::NO_AUTH)
     .or(Flags::ALLOW_BUSY);
 
-pub(in crate::command) const HELP_SUMMARY: &str =
-    "Returns helpful text about the different subcommands.";
-pub(in crate::command) const CONTAINER: &str = "Depends on subcommand.";
+pub(in crate::command) const HELP_SUMMARY: &str = "Lists the subcommands and their usage.";
+pub(in crate::command) const CONTAINER: &str = "See each subcommand";
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     spec(
@@ -53,22 +52,52 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "ping",
         -1,
         Flags::FAST,
-        "Returns the server's liveliness response.",
+        "Replies with PONG, or with its argument.",
     ),
-    spec(401, "echo", 2, QUICK, "Returns the given string."),
+    spec(401, "echo", 2, QUICK, "Replies with its argument."),
     Spec {
         since: "6.0.0",
-        ..spec(402, "hello", -1, HANDSHAKE, "Handshakes with the server.")
+        ..spec(
+            402,
+            "hello",
+            -1,
+            HANDSHAKE,
+            "Chooses the RESP version, optionally logs in, and describes the server.",
+        )
     },
-    spec(403, "select", 2, QUICK, "Changes the selected database."),
-    spec(404, "quit", -1, HANDSHAKE, "Closes the connection."),
+    spec(
+        403,
+        "select",
+        2,
+        QUICK,
+        "Directs this connection's commands to another database.",
+    ),
+    spec(
+        404,
+        "quit",
+        -1,
+        HANDSHAKE,
+        "Replies with OK, then disconnects.",
+    ),
     Spec {
         since: "6.2.0",
-        ..spec(405, "reset", 1, HANDSHAKE, "Resets the connection.")
+        ..spec(
+            405,
+            "reset",
+            1,
+            HANDSHAKE,
+            "Puts this connection back into its initial state.",
+        )
     },
     Spec {
-        complexity: "O(N) where N is the number of passwords defined for the user",
-        ..spec(406, "auth", -2, HANDSHAKE, "Authenticates the connection.")
+        complexity: "O(N) for N passwords of the user",
+        ..spec(
+            406,
+            "auth",
+            -2,
+            HANDSHAKE,
+            "Logs in with a password, as the named or the default user.",
+        )
     },
     Spec {
         since: "2.4.0",
@@ -79,7 +108,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "client",
             -2,
             Flags::NONE,
-            "A container for client connection commands.",
+            "Groups the subcommands that inspect and configure connections.",
         )
     },
     Spec {
@@ -91,7 +120,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "readonly",
             1,
             QUICK,
-            "Lets the connection's reads be answered by any node, stale ones included.",
+            "Switches this connection to stale reads, which any node can serve.",
         )
     },
     Spec {
@@ -103,7 +132,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "readwrite",
             1,
             QUICK,
-            "Brings the connection's reads back to the server's consistency.",
+            "Restores the server's default read consistency for this connection.",
         )
     },
 ];
@@ -116,7 +145,7 @@ const CLIENT: &[Spec] = &[
             "client|id",
             2,
             PLAIN,
-            "Returns the unique client ID of the connection.",
+            "Reports the number that identifies this connection on its node.",
         )
     },
     Spec {
@@ -126,28 +155,40 @@ const CLIENT: &[Spec] = &[
             "client|info",
             2,
             PLAIN,
-            "Returns information about the connection.",
+            "Returns this connection's line of CLIENT LIST.",
         )
     },
     Spec {
         since: "2.4.0",
-        complexity: "O(N) where N is the number of client connections",
-        ..spec(410, "client|list", -2, ADMIN, "Lists open connections.")
+        complexity: "O(N) for N clients",
+        ..spec(
+            410,
+            "client|list",
+            -2,
+            ADMIN,
+            "Describes this node's clients, one per line.",
+        )
     },
     Spec {
         since: "2.4.0",
-        complexity: "O(N) where N is the number of client connections",
+        complexity: "O(N) for N clients",
         ..spec(
             411,
             "client|kill",
             -3,
             ADMIN,
-            "Terminates open connections.",
+            "Disconnects this node's clients that match an address or filters.",
         )
     },
     Spec {
         since: "2.6.9",
-        ..spec(412, "client|setname", 3, PLAIN, "Sets the connection name.")
+        ..spec(
+            412,
+            "client|setname",
+            3,
+            PLAIN,
+            "Labels this connection for CLIENT LIST.",
+        )
     },
     Spec {
         since: "2.6.9",
@@ -156,7 +197,7 @@ const CLIENT: &[Spec] = &[
             "client|getname",
             2,
             PLAIN,
-            "Returns the name of the connection.",
+            "Reads the label given by CLIENT SETNAME.",
         )
     },
     Spec {
@@ -166,7 +207,7 @@ const CLIENT: &[Spec] = &[
             "client|setinfo",
             4,
             PLAIN,
-            "Sets information specific to the client or connection.",
+            "Records the client library's name or version.",
         )
     },
     Spec {
@@ -176,7 +217,7 @@ const CLIENT: &[Spec] = &[
             "client|no-evict",
             3,
             ADMIN,
-            "Sets the client eviction mode of the connection.",
+            "Accepts ON or OFF for compatibility, without effect.",
         )
     },
     Spec {
@@ -186,7 +227,7 @@ const CLIENT: &[Spec] = &[
             "client|no-touch",
             3,
             PLAIN,
-            "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
+            "Accepts ON or OFF for compatibility, without effect.",
         )
     },
     Spec {
@@ -196,7 +237,7 @@ const CLIENT: &[Spec] = &[
             "client|reply",
             3,
             PLAIN,
-            "Instructs the server whether to reply to commands.",
+            "Turns this connection's replies on or off, or skips the next one.",
         )
     },
     Spec {
@@ -206,29 +247,29 @@ const CLIENT: &[Spec] = &[
             "client|pause",
             -3,
             ADMIN,
-            "Suspends commands processing.",
+            "Holds back all commands, or only writes, on this node for a given time.",
         )
     },
     Spec {
         since: "6.2.0",
-        complexity: "O(N) Where N is the number of paused clients",
+        complexity: "O(N) for N paused clients",
         ..spec(
             419,
             "client|unpause",
             2,
             ADMIN,
-            "Resumes processing commands from paused clients.",
+            "Ends a CLIENT PAUSE early.",
         )
     },
     Spec {
         since: "5.0.0",
-        complexity: "O(log N) where N is the number of client connections",
+        complexity: "O(log N) for N clients",
         ..spec(
             420,
             "client|unblock",
             -3,
             ADMIN,
-            "Unblocks a client blocked by a blocking command from a different connection.",
+            "Ends another client's blocking wait, as a timeout or with an error.",
         )
     },
     Spec {
@@ -237,13 +278,13 @@ const CLIENT: &[Spec] = &[
     },
     Spec {
         since: "6.0.0",
-        complexity: "O(1). Some options may introduce additional complexity.",
+        complexity: "O(1) without prefixes",
         ..spec(
             424,
             "client|tracking",
             -3,
             PLAIN,
-            "Controls server-assisted client-side caching for the connection.",
+            "Turns invalidation messages for a client's cache on or off.",
         )
     },
     Spec {
@@ -253,7 +294,7 @@ const CLIENT: &[Spec] = &[
             "client|caching",
             3,
             PLAIN,
-            "Instructs the server whether to track the keys in the next request.",
+            "Opts the next command in to or out of key tracking.",
         )
     },
     Spec {
@@ -263,7 +304,7 @@ const CLIENT: &[Spec] = &[
             "client|getredir",
             2,
             PLAIN,
-            "Returns the client ID to which the connection's tracking notifications are redirected.",
+            "Identifies the client that receives this connection's invalidation messages.",
         )
     },
     Spec {
@@ -273,7 +314,7 @@ const CLIENT: &[Spec] = &[
             "client|trackinginfo",
             2,
             PLAIN,
-            "Returns information about server-assisted client-side caching for the connection.",
+            "Shows this connection's tracking flags, redirect target and prefixes.",
         )
     },
     spec(

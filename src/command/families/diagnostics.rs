@@ -16,13 +16,13 @@ pub const VALUE_DIGESTS: u16 = 495;
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(debug_object),
-        summary: "Shows how a value is kept. Internal.",
+        summary: "Describes how a value is stored. Internal.",
         ..Spec::on_key(Group::Server, DEBUG_OBJECT, "__look", 2, Flags::READONLY)
     },
     Spec {
         handler: Some(value_digests),
         keys: Keys::from_first(-1, 1),
-        complexity: "O(N) where N is the size of the values.",
+        complexity: "O(N) for N bytes of values",
         summary: "Returns the digest of each value. Internal.",
         ..Spec::on_key(
             Group::Server,
@@ -39,7 +39,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "debug",
             -2,
             ADMIN,
-            "A container for debugging commands.",
+            "Runs a testing or troubleshooting operation on this node.",
         )
     },
     Spec {
@@ -51,7 +51,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "latency",
             -2,
             Flags::NONE,
-            "A container for latency diagnostics commands.",
+            "Groups the subcommands that report this node's latencies.",
         )
     },
     Spec {
@@ -63,7 +63,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "memory",
             -2,
             Flags::NONE,
-            "A container for memory diagnostics commands.",
+            "Groups the subcommands that report memory use.",
         )
     },
     Spec {
@@ -75,7 +75,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "module",
             -2,
             Flags::NONE,
-            "A container for module commands.",
+            "Exists for compatibility; quorate loads no modules.",
         )
     },
     Spec {
@@ -87,7 +87,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "slowlog",
             -2,
             Flags::NONE,
-            "A container for slow log commands.",
+            "Groups the subcommands for this node's record of slow commands.",
         )
     },
 ];
@@ -100,24 +100,29 @@ const LATENCY: &[Spec] = &[
             "latency|doctor",
             2,
             ADMIN,
-            "Returns a human-readable report of where the time of a write goes.",
+            "Explains in plain text where writes spend their time.",
         )
     },
     Spec {
         since: "7.0.0",
-        complexity: "O(N) where N is the number of commands with latency information being \
-                     retrieved.",
+        complexity: "O(N) for N commands reported",
         ..spec(
             466,
             "latency|histogram",
             -2,
             ADMIN,
-            "Returns the cumulative distribution of latencies of a subset or all commands.",
+            "Reports each command's call count and latency buckets.",
         )
     },
     Spec {
         since: "2.8.13",
-        ..spec(467, "latency|reset", -2, ADMIN, "Resets the latency data.")
+        ..spec(
+            467,
+            "latency|reset",
+            -2,
+            ADMIN,
+            "Discards recorded latency samples.",
+        )
     },
     spec(
         468,
@@ -133,7 +138,7 @@ const LATENCY: &[Spec] = &[
             "latency|latest",
             2,
             ADMIN,
-            "Returns the latest latency samples for all events.",
+            "Shows each event's most recent and worst latency spike.",
         )
     },
     Spec {
@@ -143,7 +148,7 @@ const LATENCY: &[Spec] = &[
             "latency|history",
             3,
             ADMIN,
-            "Returns timestamp-latency samples for an event.",
+            "Lists when an event had latency spikes, and how long they were.",
         )
     },
     Spec {
@@ -153,7 +158,7 @@ const LATENCY: &[Spec] = &[
             "latency|graph",
             3,
             ADMIN,
-            "Returns a latency graph for an event.",
+            "Draws an event's latency spikes as an ASCII chart.",
         )
     },
     Spec {
@@ -177,7 +182,7 @@ const MEMORY: &[Spec] = &[
             "memory|usage",
             -3,
             Flags::READONLY,
-            "Estimates the memory usage of a key.",
+            "Reports how many bytes a key and its value occupy.",
         )
     },
     Spec {
@@ -187,7 +192,7 @@ const MEMORY: &[Spec] = &[
             "memory|doctor",
             2,
             Flags::NONE,
-            "Outputs a memory problems report.",
+            "Points out unusual memory figures in plain text.",
         )
     },
     Spec {
@@ -197,7 +202,7 @@ const MEMORY: &[Spec] = &[
             "memory|stats",
             2,
             Flags::NONE,
-            "Returns details about memory usage.",
+            "Breaks this node's memory down into data, log, clients and overhead.",
         )
     },
     Spec {
@@ -207,7 +212,7 @@ const MEMORY: &[Spec] = &[
             "memory|purge",
             2,
             Flags::NONE,
-            "Asks the allocator to release memory.",
+            "Has no effect, because free memory is released automatically.",
         )
     },
     Spec {
@@ -217,7 +222,7 @@ const MEMORY: &[Spec] = &[
             "memory|malloc-stats",
             2,
             Flags::NONE,
-            "Returns the allocator's statistics.",
+            "Replies that allocator statistics are not supported.",
         )
     },
     Spec {
@@ -234,7 +239,7 @@ const MODULE: &[Spec] = &[
             "module|list",
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT),
-            "Returns all loaded modules: none.",
+            "Returns an empty list, because quorate loads no modules.",
         )
     },
     help(493, "module|help"),
@@ -250,22 +255,22 @@ const fn slowlog(id: u16, name: &'static str, arity: i32, summary: &'static str)
 
 const SLOWLOG: &[Spec] = &[
     Spec {
-        complexity: "O(N) where N is the number of entries returned",
-        ..slowlog(482, "slowlog|get", -2, "Returns the slow log's entries.")
+        complexity: "O(N) for N entries returned",
+        ..slowlog(
+            482,
+            "slowlog|get",
+            -2,
+            "Lists recent slow commands with their durations.",
+        )
     },
-    slowlog(
-        483,
-        "slowlog|len",
-        2,
-        "Returns the number of entries in the slow log.",
-    ),
+    slowlog(483, "slowlog|len", 2, "Counts the recorded slow commands."),
     Spec {
-        complexity: "O(N) where N is the number of entries in the slowlog",
+        complexity: "O(N) for N entries",
         ..slowlog(
             484,
             "slowlog|reset",
             2,
-            "Clears all entries from the slow log.",
+            "Discards the recorded slow commands.",
         )
     },
     Spec {

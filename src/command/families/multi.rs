@@ -19,27 +19,39 @@ const QUEUEING: Flags = QUICK.or(Flags::NOSCRIPT).or(Flags::ALLOW_BUSY);
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "1.2.0",
-        ..spec(320, "multi", 1, QUEUEING, "Starts a transaction.")
+        ..spec(
+            320,
+            "multi",
+            1,
+            QUEUEING,
+            "Queues the following commands until EXEC or DISCARD.",
+        )
     },
     Spec {
         since: "1.2.0",
-        complexity: "Depends on commands in the transaction",
+        complexity: "The sum of the queued commands",
         ..spec(
             321,
             "exec",
             1,
             PLAIN.or(Flags::SKIP_SLOWLOG),
-            "Executes all commands in a transaction.",
+            "Runs the queued commands atomically, unless a watched key has changed.",
         )
     },
     Spec {
         since: "2.0.0",
-        complexity: "O(N), when N is the number of queued commands",
-        ..spec(322, "discard", 1, QUEUEING, "Discards a transaction.")
+        complexity: "O(N) for N queued commands",
+        ..spec(
+            322,
+            "discard",
+            1,
+            QUEUEING,
+            "Drops the queued commands and leaves MULTI.",
+        )
     },
     Spec {
         since: "2.2.0",
-        complexity: "O(1) for every key.",
+        complexity: "O(N) for N keys",
         keys: Keys::Range {
             first: 1,
             last: -1,
@@ -50,7 +62,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "watch",
             -2,
             QUEUEING,
-            "Monitors changes to keys to determine the execution of a transaction.",
+            "Makes the next EXEC fail if any of these keys changes first.",
         )
     },
     Spec {
@@ -60,7 +72,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "unwatch",
             1,
             QUEUEING,
-            "Forgets about watched keys of a transaction.",
+            "Cancels every WATCH of this connection.",
         )
     },
 ];

@@ -17,7 +17,7 @@ const EVAL_FLAGS: Flags = Flags::NOSCRIPT
     .or(Flags::NO_MANDATORY_KEYS)
     .or(Flags::MOVABLE_KEYS);
 
-const RUN_COMPLEXITY: &str = "Depends on the script that is executed.";
+const RUN_COMPLEXITY: &str = "That of the Lua code";
 
 const fn spec(
     id: u16,
@@ -80,7 +80,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         600,
         "eval",
         EVAL_FLAGS,
-        "Executes a server-side Lua script.",
+        "Runs the given Lua source atomically, with keys and arguments.",
     ),
     Spec {
         since: "7.0.0",
@@ -88,14 +88,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             EVAL_RO,
             "eval_ro",
             EVAL_FLAGS.or(Flags::READONLY),
-            "Executes a read-only server-side Lua script.",
+            "Works like EVAL, but the script may not write.",
         )
     },
     eval_spec(
         602,
         "evalsha",
         EVAL_FLAGS,
-        "Executes a server-side Lua script by SHA1 digest.",
+        "Works like EVAL, for a cached script named by its SHA-1.",
     ),
     Spec {
         since: "7.0.0",
@@ -103,12 +103,17 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             603,
             "evalsha_ro",
             EVAL_FLAGS.or(Flags::READONLY),
-            "Executes a read-only server-side Lua script by SHA1 digest.",
+            "Works like EVALSHA, but the script may not write.",
         )
     },
     Spec {
         since: "7.0.0",
-        ..eval_spec(604, "fcall", EVAL_FLAGS, "Invokes a function.")
+        ..eval_spec(
+            604,
+            "fcall",
+            EVAL_FLAGS,
+            "Runs a Lua function from a loaded library, with keys and arguments.",
+        )
     },
     Spec {
         since: "7.0.0",
@@ -116,7 +121,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             605,
             "fcall_ro",
             EVAL_FLAGS.or(Flags::READONLY),
-            "Invokes a read-only function.",
+            "Works like FCALL, for functions flagged no-writes.",
         )
     },
     Spec {
@@ -126,7 +131,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "__script",
             2,
             Flags::NONE,
-            "Keeps a script that a read has brought. Internal.",
+            "Caches a script sent with EVAL_RO. Internal.",
         )
     },
     Spec {
@@ -137,7 +142,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "script",
             -2,
             Flags::NONE,
-            "A container for Lua scripts management commands.",
+            "Groups the subcommands for the replicated script cache.",
         )
     },
     Spec {
@@ -149,7 +154,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "function",
             -2,
             Flags::NONE,
-            "A container for function commands.",
+            "Groups the subcommands that manage Lua libraries.",
         )
     },
 ];
@@ -162,29 +167,29 @@ const SCRIPT: &[Spec] = &[
             "script|debug",
             3,
             Flags::NOSCRIPT,
-            "Sets the debug mode of server-side Lua scripts.",
+            "Accepts only NO, because quorate has no script debugger.",
         )
     },
     Spec {
         handler: Some(scripts::exists),
-        complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
+        complexity: "O(N) for N digests",
         ..spec(
             612,
             "script|exists",
             -3,
             Flags::NOSCRIPT,
-            "Determines whether server-side Lua scripts exist in the script cache.",
+            "Reports for each SHA-1 whether its script is cached.",
         )
     },
     Spec {
         handler: Some(scripts::flush),
-        complexity: "O(N) with N being the number of scripts in cache",
+        complexity: "O(N) for N cached scripts",
         ..catalog_spec(
             613,
             "script|flush",
             -2,
             Flags::NONE,
-            "Removes all server-side Lua scripts from the script cache.",
+            "Empties the script cache on every node.",
         )
     },
     Spec {
@@ -196,17 +201,17 @@ const SCRIPT: &[Spec] = &[
         "script|kill",
         2,
         Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        "Terminates a server-side Lua script during execution.",
+        "Replies with NOTBUSY, because a running script cannot be killed.",
     ),
     Spec {
         handler: Some(scripts::load),
-        complexity: "O(N) with N being the length in bytes of the script body.",
+        complexity: "O(N) for N bytes of code",
         ..catalog_spec(
             616,
             "script|load",
             3,
             Flags::STALE,
-            "Loads a server-side Lua script to the script cache.",
+            "Compiles and caches a script, and returns its SHA-1 for EVALSHA.",
         )
     },
 ];
@@ -219,29 +224,29 @@ const FUNCTION: &[Spec] = &[
             "function|delete",
             3,
             Flags::WRITE,
-            "Deletes a library and its functions.",
+            "Unloads one library by name.",
         ))
     },
     Spec {
         handler: Some(functions::dump),
-        complexity: "O(N) where N is the number of functions",
+        complexity: "O(N) for N bytes of code",
         ..function(spec(
             622,
             "function|dump",
             2,
             Flags::NOSCRIPT,
-            "Dumps all libraries into a serialized binary payload.",
+            "Exports every library's source for FUNCTION RESTORE.",
         ))
     },
     Spec {
         handler: Some(functions::flush),
-        complexity: "O(N) where N is the number of functions deleted",
+        complexity: "O(N) for N functions",
         ..function(catalog_spec(
             623,
             "function|flush",
             -2,
             Flags::WRITE,
-            "Deletes all libraries and functions.",
+            "Unloads every library.",
         ))
     },
     function(session_spec(624, "function|help", 2, HELP, HELP_SUMMARY)),
@@ -250,39 +255,39 @@ const FUNCTION: &[Spec] = &[
         "function|kill",
         2,
         Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        "Terminates a function during execution.",
+        "Replies with NOTBUSY, because a running function cannot be killed.",
     )),
     Spec {
         handler: Some(functions::list),
-        complexity: "O(N) where N is the number of functions",
+        complexity: "O(N) for N functions",
         ..function(spec(
             626,
             "function|list",
             -2,
             Flags::NOSCRIPT,
-            "Returns information about all libraries.",
+            "Shows the loaded libraries and their functions, optionally with source.",
         ))
     },
     Spec {
         handler: Some(functions::load),
-        complexity: "O(1) (considering compilation time is redundant)",
+        complexity: "O(N) for N bytes of code",
         ..function(catalog_spec(
             627,
             "function|load",
             -3,
             Flags::WRITE.or(Flags::DENYOOM),
-            "Creates a library.",
+            "Compiles a Lua library and registers its functions on every node.",
         ))
     },
     Spec {
         handler: Some(functions::restore),
-        complexity: "O(N) where N is the number of functions on the payload",
+        complexity: "O(N) for N bytes of code",
         ..function(catalog_spec(
             628,
             "function|restore",
             -3,
             Flags::WRITE.or(Flags::DENYOOM),
-            "Restores all libraries from a payload.",
+            "Imports the output of FUNCTION DUMP.",
         ))
     },
     Spec {
@@ -292,7 +297,7 @@ const FUNCTION: &[Spec] = &[
             "function|stats",
             2,
             Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-            "Returns information about a function during execution.",
+            "Counts the loaded libraries and functions.",
         ))
     },
 ];

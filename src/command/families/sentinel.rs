@@ -14,44 +14,44 @@ pub(in crate::command) const SPECS: &[Spec] = &[Spec {
         "sentinel",
         -2,
         Flags::NONE,
-        "A container for what clients ask a Sentinel.",
+        "Groups the subcommands by which Sentinel clients find the leader.",
     )
 }];
 
 const fn query(id: u16, name: &'static str, arity: i32, summary: &'static str) -> Spec {
     Spec {
         since: "2.8.4",
-        complexity: "O(N) where N is the number of members",
+        complexity: "O(N) for N members",
         ..spec(id, name, arity, HELP, summary)
     }
 }
 
-const REPLICAS: &str = "Returns the members that follow the leader.";
+const REPLICAS: &str = "Lists the followers in this Raft group.";
 
 const SENTINEL: &[Spec] = &[
     query(
         587,
         "sentinel|ckquorum",
         3,
-        "Checks whether enough members are there to acknowledge writes.",
+        "Checks whether enough voters are reachable to commit writes.",
     ),
     query(
         588,
         "sentinel|get-master-addr-by-name",
         3,
-        "Returns where clients reach the leader, or null where none is known.",
+        "Returns the leader's client address, or null if it is unknown.",
     ),
     query(
         589,
         "sentinel|master",
         3,
-        "Returns the state of the leader.",
+        "Describes this group's leader in Sentinel's format.",
     ),
     query(
         590,
         "sentinel|masters",
         2,
-        "Returns the state of the leader, as a list of one.",
+        "Describes this group's leader, as a list of one.",
     ),
     query(591, "sentinel|myid", 2, "Returns this node's id."),
     query(592, "sentinel|replicas", 3, REPLICAS),
@@ -59,7 +59,7 @@ const SENTINEL: &[Spec] = &[
         593,
         "sentinel|sentinels",
         3,
-        "Returns the other members: each answers as a Sentinel does.",
+        "Lists the other members, each of which also acts as a Sentinel.",
     ),
     query(594, "sentinel|slaves", 3, REPLICAS),
     help(595, "sentinel|help"),

@@ -32,7 +32,13 @@ const SAVES: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         since: "2.6.0",
-        ..spec(440, "time", 1, QUICK, "Returns the server time.")
+        ..spec(
+            440,
+            "time",
+            1,
+            QUICK,
+            "Reads this node's clock as Unix seconds and microseconds.",
+        )
     },
     Spec {
         category: Category::DANGEROUS,
@@ -41,7 +47,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "info",
             -1,
             HELP,
-            "Returns information and statistics about the server.",
+            "Reports this node's state and counters as text, by section.",
         )
     },
     Spec {
@@ -53,12 +59,12 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "config",
             -2,
             Flags::NONE,
-            "A container for server configuration commands.",
+            "Groups the subcommands that read and change settings.",
         )
     },
     Spec {
         since: "2.8.13",
-        complexity: "O(N) where N is the total number of commands",
+        complexity: "O(N) for N commands",
         category: Category::CONNECTION,
         subcommands: COMMAND,
         ..spec(
@@ -66,7 +72,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "command",
             -1,
             HELP,
-            "Returns detailed information about all commands.",
+            "Lists every command with its arity, flags and key positions.",
         )
     },
     Spec {
@@ -78,8 +84,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "wait",
             3,
             Flags::NONE,
-            "Blocks until the connection's writes are held by so many replicas. \
-             Returns the number of replicas that hold them.",
+            "Waits for this connection's writes to reach a number of replicas, and reports how many have them.",
         )
     },
     Spec {
@@ -91,8 +96,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "waitaof",
             4,
             Flags::NOSCRIPT,
-            "Blocks until the connection's writes are on the disks of this node and of so many \
-             replicas.",
+            "Waits for this connection's writes to be fsynced locally and on a number of replicas.",
         )
     },
     spec(
@@ -100,14 +104,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         "shutdown",
         -1,
         ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY),
-        "Takes what is acknowledged to the disk and stops the node.",
+        "Persists acknowledged writes and stops the node.",
     ),
     spec(
         585,
         "monitor",
         1,
         ADMIN,
-        "Listens for all requests received by the server in real time.",
+        "Streams a line to this connection for each command that the node receives.",
     ),
     Spec {
         since: "5.0.0",
@@ -116,7 +120,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "lolwut",
             -1,
             Flags::READONLY.or(Flags::FAST),
-            "Displays computer art and the version.",
+            "Prints quorate's version and motto.",
         )
     },
     Spec {
@@ -127,11 +131,11 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "role",
             1,
             QUICK.or(Flags::NOSCRIPT),
-            "Returns the replication role.",
+            "Reports whether this node leads or follows, in Redis' replication terms.",
         )
     },
     Spec {
-        complexity: "O(N) where N is the number of keys changed since the last checkpoint",
+        complexity: "O(N) for N keys changed since the last checkpoint",
         ..spec(
             477,
             "save",
@@ -140,13 +144,13 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "Takes a checkpoint and waits for it.",
         )
     },
-    spec(478, "bgsave", -1, SAVES, "Begins a checkpoint."),
+    spec(478, "bgsave", -1, SAVES, "Starts a checkpoint."),
     spec(
         479,
         "bgrewriteaof",
         1,
         SAVES,
-        "Begins a checkpoint, after which the log before it goes.",
+        "Starts a checkpoint, after which the log is compacted.",
     ),
     Spec {
         category: GUARDED,
@@ -155,7 +159,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             "lastsave",
             1,
             QUICK,
-            "Returns the Unix timestamp of the last checkpoint.",
+            "Reports when the latest checkpoint was taken, in Unix seconds.",
         )
     },
 ];
@@ -163,24 +167,24 @@ pub(in crate::command) const SPECS: &[Spec] = &[
 const CONFIG: &[Spec] = &[
     Spec {
         since: "2.0.0",
-        complexity: "O(N) when N is the number of configuration parameters provided",
+        complexity: "O(N) for N settings",
         ..spec(
             443,
             "config|get",
             -3,
             ADMIN,
-            "Returns the effective values of configuration parameters.",
+            "Reads the settings whose names fit the given globs.",
         )
     },
     Spec {
         since: "2.0.0",
-        complexity: "O(N) when N is the number of configuration parameters provided",
+        complexity: "O(N) for N settings",
         ..spec(
             444,
             "config|set",
             -4,
             ADMIN,
-            "Sets configuration parameters in-flight.",
+            "Changes settings without a restart; cluster-wide ones are replicated.",
         )
     },
     Spec {
@@ -190,7 +194,7 @@ const CONFIG: &[Spec] = &[
             "config|resetstat",
             2,
             ADMIN,
-            "Resets the server's statistics.",
+            "Zeroes the counters that INFO reports on this node.",
         )
     },
     Spec {
@@ -200,7 +204,7 @@ const CONFIG: &[Spec] = &[
             "config|rewrite",
             2,
             ADMIN,
-            "Persists the effective configuration to file.",
+            "Updates this node's config file with its current settings.",
         )
     },
     help(447, "config|help"),
@@ -211,7 +215,7 @@ const fn command(id: u16, name: &'static str, arity: i32, summary: &'static str)
     Spec {
         since: "2.8.13",
         category: Category::CONNECTION,
-        complexity: "O(N) where N is the number of commands to look up",
+        complexity: "O(N) for N commands",
         ..spec(id, name, arity, HELP, summary)
     }
 }
@@ -219,7 +223,12 @@ const fn command(id: u16, name: &'static str, arity: i32, summary: &'static str)
 const COMMAND: &[Spec] = &[
     Spec {
         complexity: "O(1)",
-        ..command(451, "command|count", 2, "Returns a count of commands.")
+        ..command(
+            451,
+            "command|count",
+            2,
+            "Reports how many commands the server knows.",
+        )
     },
     Spec {
         since: "7.0.0",
@@ -227,37 +236,42 @@ const COMMAND: &[Spec] = &[
             452,
             "command|docs",
             -2,
-            "Returns documentary information about one, multiple or all commands.",
+            "Shows the summary, complexity and arguments of commands.",
         )
     },
     command(
         453,
         "command|info",
         -2,
-        "Returns information about one, multiple or all commands.",
+        "Shows the arity, flags and key positions of commands.",
     ),
     Spec {
         since: "7.0.0",
-        complexity: "O(N) where N is the total number of commands",
-        ..command(454, "command|list", -2, "Returns a list of command names.")
+        complexity: "O(N) for N commands",
+        ..command(
+            454,
+            "command|list",
+            -2,
+            "Names the known commands, optionally filtered.",
+        )
     },
     Spec {
-        complexity: "O(N) where N is the number of arguments to the command",
+        complexity: "O(N) for N arguments",
         ..command(
             455,
             "command|getkeys",
             -3,
-            "Extracts the key names from an arbitrary command.",
+            "Shows which arguments of a given command line are keys.",
         )
     },
     Spec {
         since: "7.0.0",
-        complexity: "O(N) where N is the number of arguments to the command",
+        complexity: "O(N) for N arguments",
         ..command(
             456,
             "command|getkeysandflags",
             -3,
-            "Extracts the key names and access flags for an arbitrary command.",
+            "Shows which arguments of a given command line are keys, and how each is used.",
         )
     },
     Spec {

@@ -201,7 +201,7 @@ fn listed_differences_in_replies_exist() {
             let is_checked = is_command && !subject.starts_with("EVAL");
             assert!(
                 has_example || !is_checked,
-                "{server}: nothing shows {subject}"
+                "{server}: no example for {subject}"
             );
         }
     }

@@ -293,7 +293,7 @@ fn golden_scripts_give_the_recorded_replies() {
         let script = fs::read_to_string(&path).expect("a script is text");
         assert!(
             script.starts_with("# "),
-            "{} says what it shows",
+            "{} must start with a comment",
             path.display()
         );
         let played = play(&script, Scene::new());

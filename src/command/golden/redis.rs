@@ -167,8 +167,8 @@ impl Connection {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        self.process.kill().expect("it can be ended");
-        self.process.wait().expect("it ends");
+        self.process.kill().expect("redis-server can be killed");
+        self.process.wait().expect("redis-server exits");
     }
 }
 

@@ -7,7 +7,7 @@ use crate::net::resp::Token;
 pub fn reply(bytes: &[u8]) -> String {
     let mut rest = bytes;
     let text = take(&mut rest);
-    assert!(rest.is_empty(), "{} bytes behind a reply", rest.len());
+    assert!(rest.is_empty(), "{} bytes after the reply", rest.len());
     text
 }
 

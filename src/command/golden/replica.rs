@@ -74,7 +74,7 @@ impl Replica {
             assert_eq!(
                 ours.get(key),
                 theirs.get(key),
-                "{key:?} behind {:?}, told as {:?}",
+                "{key:?} after {:?}, propagated as {:?}",
                 escaped(command),
                 propagated
                     .iter()

@@ -37,7 +37,7 @@ const HELP: &[&str] = &[
     "STRINGMATCH-LEN <pattern> <string>",
     "    Returns whether the string matches the pattern, by the rules of KEYS.",
     "HELP",
-    "    Prints this help.",
+    "    Lists the subcommands and their usage.",
 ];
 
 /// The largest `QUICKLIST-PACKED-THRESHOLD` that Redis accepts.

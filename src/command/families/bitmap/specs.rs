@@ -24,27 +24,27 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(setbit),
         since: "2.2.0",
-        summary: "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",
+        summary: "Writes one bit, growing the string as needed, and returns the old bit.",
         ..spec(350, "setbit", 4, WRITE.or(Flags::VARIABLE_COST))
     },
     Spec {
         handler: Some(getbit),
         since: "2.2.0",
-        summary: "Returns a bit value by offset.",
+        summary: "Reads one bit of a string; bits past the end are 0.",
         ..spec(351, "getbit", 3, READ.or(Flags::FAST))
     },
     Spec {
         handler: Some(bitcount),
         since: "2.6.0",
         complexity: "O(N)",
-        summary: "Counts the number of set bits (population counting) in a string.",
+        summary: "Reports how many bits are 1 in a string or a range of it.",
         ..spec(352, "bitcount", -2, READ)
     },
     Spec {
         handler: Some(bitpos),
         since: "2.8.7",
         complexity: "O(N)",
-        summary: "Finds the first set (1) or clear (0) bit in a string.",
+        summary: "Returns the lowest offset at which a string has the given bit.",
         ..spec(353, "bitpos", -3, READ)
     },
     Spec {
@@ -52,21 +52,21 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: keys(2, -1),
         since: "2.6.0",
         complexity: "O(N)",
-        summary: "Performs bitwise operations on multiple strings, and stores the result.",
+        summary: "Combines strings bit by bit into a destination key.",
         ..spec(354, "bitop", -4, WRITE)
     },
     Spec {
         handler: Some(field::bitfield),
         since: "3.2.0",
-        complexity: "O(1) for each subcommand specified",
-        summary: "Performs arbitrary bitfield integer operations on strings.",
+        complexity: "O(N) for N operations",
+        summary: "Reads, writes and increments integers of up to 64 bits at any bit offset.",
         ..spec(355, "bitfield", -2, WRITE)
     },
     Spec {
         handler: Some(field::bitfield_ro),
         since: "6.0.0",
-        complexity: "O(1) for each subcommand specified",
-        summary: "Performs arbitrary read-only bitfield integer operations on strings.",
+        complexity: "O(N) for N operations",
+        summary: "Reads integers of up to 64 bits at any bit offset.",
         ..spec(356, "bitfield_ro", -2, READ.or(Flags::FAST))
     },
 ];

@@ -30,66 +30,68 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 
 const STORING: Flags = Flags::GROW.or(Flags::MOVABLE_KEYS);
 
-const RADIUS_COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.";
-const SEARCH_COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape";
+const RADIUS_COMPLEXITY: &str =
+    "O(log N + M) for N members, M of them in the grid cells that cover the circle";
+const SEARCH_COMPLEXITY: &str =
+    "O(log N + M) for N members, M of them in the grid cells that cover the area";
 
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(points::geoadd),
-        complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-        summary: "Adds one or more members to a geospatial index. The key is created if it doesn't exist.",
+        complexity: "O(M log N) for M points given and N members",
+        summary: "Stores named points in a sorted set, with their coordinates encoded as scores.",
         ..spec(660, "geoadd", -5, Flags::GROW)
     },
     Spec {
         handler: Some(points::geodist),
-        summary: "Returns the distance between two members of a geospatial index.",
+        summary: "Measures how far apart two stored points are.",
         ..spec(661, "geodist", -4, Flags::READ)
     },
     Spec {
         handler: Some(points::geohash),
-        complexity: "O(1) for each member requested.",
-        summary: "Returns members from a geospatial index as geohash strings.",
+        complexity: "O(N) for N members given",
+        summary: "Encodes stored points as 11-character geohashes.",
         ..spec(662, "geohash", -2, Flags::READ)
     },
     Spec {
         handler: Some(points::GEOPOS),
-        complexity: "O(1) for each member requested.",
-        summary: "Returns the longitude and latitude of members from a geospatial index.",
+        complexity: "O(N) for N members given",
+        summary: "Looks up the coordinates of stored points.",
         ..spec(663, "geopos", -2, Flags::READ)
     },
     Spec {
         handler: Some(search::georadius),
         keys: Keys::Custom(request::keys_of_radius),
         complexity: RADIUS_COMPLEXITY,
-        summary: "Queries a geospatial index for members within a distance from a coordinate, optionally stores the result.",
+        summary: "Returns or stores the points in a circle around given coordinates.",
         ..spec(664, "georadius", -6, STORING)
     },
     Spec {
         handler: Some(search::georadius_ro),
         since: "3.2.10",
         complexity: RADIUS_COMPLEXITY,
-        summary: "Returns members from a geospatial index that are within a distance from a coordinate.",
+        summary: "Works like GEORADIUS without the STORE options.",
         ..spec(665, "georadius_ro", -6, Flags::READ)
     },
     Spec {
         handler: Some(search::georadiusbymember),
         keys: Keys::Custom(request::keys_of_radius_by_member),
         complexity: RADIUS_COMPLEXITY,
-        summary: "Queries a geospatial index for members within a distance from a member, optionally stores the result.",
+        summary: "Returns or stores the points in a circle around a stored point.",
         ..spec(666, "georadiusbymember", -5, STORING)
     },
     Spec {
         handler: Some(search::georadiusbymember_ro),
         since: "3.2.10",
         complexity: RADIUS_COMPLEXITY,
-        summary: "Returns members from a geospatial index that are within a distance from a member.",
+        summary: "Works like GEORADIUSBYMEMBER without the STORE options.",
         ..spec(667, "georadiusbymember_ro", -5, Flags::READ)
     },
     Spec {
         handler: Some(search::GEOSEARCH),
         since: "6.2.0",
         complexity: SEARCH_COMPLEXITY,
-        summary: "Queries a geospatial index for members inside an area of a box or a circle.",
+        summary: "Finds the stored points in a circle, rectangle or polygon.",
         ..spec(668, "geosearch", -7, Flags::READ)
     },
     Spec {
@@ -97,7 +99,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::from_first(2, 1),
         since: "6.2.0",
         complexity: SEARCH_COMPLEXITY,
-        summary: "Queries a geospatial index for members inside an area of a box or a circle, optionally stores the result.",
+        summary: "Writes the points that GEOSEARCH would find to a destination key.",
         ..spec(669, "geosearchstore", -8, Flags::GROW)
     },
 ];

@@ -33,22 +33,22 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(write::pfadd),
-        complexity: "O(1) to add every element.",
-        summary: "Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
+        complexity: "O(N) for N elements",
+        summary: "Records elements in a HyperLogLog and reports whether it changed.",
         ..spec(650, "pfadd", -2, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(read::pfcount),
         keys: Keys::from_first(-1, 1),
-        complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.",
-        summary: "Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s).",
+        complexity: "O(N) for N keys, of 16384 registers each",
+        summary: "Estimates how many distinct elements the given HyperLogLogs hold together.",
         ..spec(651, "pfcount", -2, Flags::READ)
     },
     Spec {
         handler: Some(write::pfmerge),
         keys: Keys::from_first(-1, 1),
-        complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
-        summary: "Merges one or more HyperLogLog values into a single key.",
+        complexity: "O(N) for N keys, of 16384 registers each",
+        summary: "Makes the destination HyperLogLog the union of itself and the sources.",
         ..spec(652, "pfmerge", -2, Flags::GROW)
     },
     Spec {
@@ -59,14 +59,14 @@ pub(in crate::command) const SPECS: &[Spec] = &[
             step: 1,
         },
         complexity: "N/A",
-        summary: "Internal commands for debugging HyperLogLog values.",
+        summary: "Shows a HyperLogLog's registers or encoding, or makes it dense.",
         ..spec(653, "pfdebug", 3, Flags::GROW.or(Flags::ADMIN))
     },
     Spec {
         handler: Some(read::pfselftest),
         keys: Keys::None,
         complexity: "N/A",
-        summary: "An internal command for testing HyperLogLog values.",
+        summary: "Checks both HyperLogLog encodings against known counts.",
         ..spec(654, "pfselftest", 1, Flags::ADMIN)
     },
 ];

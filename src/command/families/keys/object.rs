@@ -5,6 +5,7 @@
 
 use crate::base::config::EvictionOrder;
 use crate::base::key_version::Version;
+use crate::catalog::version::THIRD;
 use crate::command::context::Context;
 use crate::command::spec::{Flags, Keys, Outcome, Spec};
 use crate::data::keyspace::{Clock, EntryRef};
@@ -17,47 +18,64 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         handler: Some(encoding),
         keys: SECOND,
         since: "2.2.3",
-        summary: "Returns the internal encoding of an object.",
+        summary: "Names the encoding that Redis would use for a key's value.",
         ..spec(80, "object|encoding", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(freq),
         keys: SECOND,
         since: "4.0.0",
-        summary: "Returns the logarithmic access frequency counter of an object.",
+        summary: "Reads a key's LFU counter on this node; needs an LFU eviction policy.",
         ..spec(81, "object|freq", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(help),
         keys: Keys::None,
         since: "6.2.0",
-        summary: "Returns helpful text about the different subcommands.",
+        summary: "Lists the subcommands and their usage.",
         ..spec(82, "object|help", 2, Flags::LOADING.or(Flags::STALE))
     },
     Spec {
         handler: Some(idletime),
         keys: SECOND,
         since: "2.2.3",
-        summary: "Returns the time since the last access to an object.",
+        summary: "Reports how many seconds a key has been unused; needs an LRU eviction policy.",
         ..spec(83, "object|idletime", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(refcount),
         keys: SECOND,
         since: "2.2.3",
-        summary: "Returns the reference count of a value of a key.",
+        summary: "Returns 1 for any existing key, because values are never shared.",
         ..spec(84, "object|refcount", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(version),
         keys: SECOND,
         since: "1.0.0",
-        summary: "Returns a number that is another one whenever the key has changed.",
+        summary: "Returns a number that changes whenever the key does.",
         ..spec(89, "object|version", 3, Flags::READONLY)
     },
 ];
 
 const HELP: &[&str] = &[
+    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Names the encoding that Redis would use for a key's value.",
+    "FREQ <key>",
+    "    Reads a key's LFU counter on this node; needs an LFU eviction policy.",
+    "IDLETIME <key>",
+    "    Reports how many seconds a key has been unused; needs an LRU eviction policy.",
+    "REFCOUNT <key>",
+    "    Returns 1 for any existing key, because values are never shared.",
+    "VERSION <key>",
+    "    Returns a number that changes whenever the key does, the same on every node.",
+    "HELP",
+    "    Lists the subcommands and their usage.",
+];
+
+/// `OBJECT HELP` before cluster version 3, which a logged script may have read.
+const HELP_V2: &[&str] = &[
     "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ENCODING <key>",
     "    Return the kind of internal representation used in order to store the value",
@@ -141,8 +159,9 @@ fn with_entry<'k>(
     context.entry(args.get(2)).map_or(Ok(Reply::Null), to_reply)
 }
 
-pub(super) fn help<'k>(_context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
+pub(super) fn help<'k>(context: &'k mut Context<'_>, _args: Args<'_>) -> Outcome<'k> {
+    let lines = if context.since(THIRD) { HELP } else { HELP_V2 };
     Ok(Reply::Array(
-        HELP.iter().copied().map(Reply::Simple).collect(),
+        lines.iter().copied().map(Reply::Simple).collect(),
     ))
 }

@@ -38,14 +38,14 @@ const DANGEROUS: Category = Category(Category::KEYSPACE.0 | Category::DANGEROUS.
 const SORTED: Category =
     Category(Category::SET.0 | Category::SORTEDSET.0 | Category::LIST.0 | Category::DANGEROUS.0);
 
-const SORT_COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";
+const SORT_COMPLEXITY: &str = "O(N log N) for N elements";
 
 const RESTORE: Spec = Spec {
     handler: Some(dump::restore),
     category: Category::DANGEROUS,
     since: "2.6.0",
-    complexity: "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).",
-    summary: "Creates a key from the serialized representation of a value.",
+    complexity: "O(N) for N bytes of payload; O(N log N) for a sorted set",
+    summary: "Decodes a DUMP payload and stores it under a key.",
     ..spec(
         RESTORE_IDS[0],
         "restore",
@@ -58,8 +58,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(del),
         keys: ALL,
-        complexity: "O(N) where N is the number of keys that will be removed. When a key to remove holds a value other than a string, the individual complexity for this key is O(M) where M is the number of elements in the list, set, sorted set or hash. Removing a single key that holds a string value is O(1).",
-        summary: "Deletes one or more keys.",
+        complexity: "O(N) for N keys, plus freeing their values",
+        summary: "Removes the given keys and returns how many existed.",
         ..spec(50, "del", -2, Flags::WRITE)
     },
     Spec {
@@ -68,112 +68,112 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::ReadAll(Combine::Sum),
         group: Group::Server,
         category: Category::KEYSPACE,
-        summary: "Returns the number of keys in the database.",
+        summary: "Counts the selected database's keys.",
         ..spec(51, "dbsize", 1, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(del),
         keys: ALL,
         since: "4.0.0",
-        complexity: "O(1) for each key removed regardless of its size. Then the command does O(N) work to reclaim memory, where N is the number of allocations the deleted objects where composed of.",
-        summary: "Asynchronously deletes one or more keys.",
+        complexity: "O(N) for N keys",
+        summary: "Works like DEL; both free large values in the background.",
         ..spec(52, "unlink", -2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(exists),
         keys: ALL,
-        complexity: "O(N) where N is the number of keys to check.",
-        summary: "Determines whether one or more keys exist.",
+        complexity: "O(N) for N keys",
+        summary: "Counts how many of the given keys are present.",
         ..spec(53, "exists", -2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(exists),
         keys: ALL,
         since: "3.2.1",
-        complexity: "O(N) where N is the number of keys that will be touched.",
-        summary: "Returns the number of existing keys out of those specified after updating the time they were last accessed.",
+        complexity: "O(N) for N keys",
+        summary: "Marks keys as recently used and counts those that are present.",
         ..spec(54, "touch", -2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(type_of),
-        summary: "Determines the type of value stored at a key.",
+        summary: "Names a key's data type, or none for a missing key.",
         ..spec(55, "type", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::expire),
-        summary: "Sets the expiration time of a key in seconds.",
+        summary: "Makes a key expire after a number of seconds.",
         ..spec(56, "expire", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::pexpire),
         since: "2.6.0",
-        summary: "Sets the expiration time of a key in milliseconds.",
+        summary: "Makes a key expire after a number of milliseconds.",
         ..spec(57, "pexpire", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::expireat),
         since: "1.2.0",
-        summary: "Sets the expiration time of a key to a Unix timestamp.",
+        summary: "Makes a key expire at a Unix time in seconds.",
         ..spec(58, "expireat", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::pexpireat),
         since: "2.6.0",
-        summary: "Sets the expiration time of a key to a Unix milliseconds timestamp.",
+        summary: "Makes a key expire at a Unix time in milliseconds.",
         ..spec(59, "pexpireat", -3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::ttl),
-        summary: "Returns the expiration time in seconds of a key.",
+        summary: "Reports how many seconds a key has left.",
         ..spec(60, "ttl", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::pttl),
         since: "2.6.0",
-        summary: "Returns the expiration time in milliseconds of a key.",
+        summary: "Reports how many milliseconds a key has left.",
         ..spec(61, "pttl", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::EXPIRETIME),
         since: "7.0.0",
-        summary: "Returns the expiration time of a key as a Unix timestamp.",
+        summary: "Reports when a key expires, in Unix seconds.",
         ..spec(62, "expiretime", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::PEXPIRETIME),
         since: "7.0.0",
-        summary: "Returns the expiration time of a key as a Unix milliseconds timestamp.",
+        summary: "Reports when a key expires, in Unix milliseconds.",
         ..spec(63, "pexpiretime", 2, Flags::READONLY.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::persist),
         since: "2.2.0",
-        summary: "Removes the expiration time of a key.",
+        summary: "Stops a key from expiring.",
         ..spec(64, "persist", 2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(rename::rename),
         keys: TWO,
-        summary: "Renames a key and overwrites the destination.",
+        summary: "Moves a value and its expiry to another name, replacing any key there.",
         ..spec(65, "rename", 3, Flags::WRITE)
     },
     Spec {
         handler: Some(rename::renamenx),
         keys: TWO,
-        summary: "Renames a key only when the target key name doesn't exist.",
+        summary: "Works like RENAME, but does nothing if the new name is taken.",
         ..spec(66, "renamenx", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(rename::copy),
         keys: TWO,
         since: "6.2.0",
-        complexity: "O(N) worst case for collections, where N is the number of nested items. O(1) for string values.",
-        summary: "Copies the value of a key to a new key.",
+        complexity: "O(N) for N bytes of the value",
+        summary: "Duplicates a value and its expiry under another name or in another database.",
         ..spec(67, "copy", -3, Flags::WRITE.or(Flags::DENYOOM))
     },
     Spec {
         handler: Some(rename::move_),
-        summary: "Moves a key to another database.",
+        summary: "Transfers a key to the given database, unless its name is taken there.",
         ..spec(68, "move", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
@@ -181,8 +181,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::None,
         route: Route::ReadAll(Combine::Concat),
         category: Category::DANGEROUS,
-        complexity: "O(N) with N being the number of keys in the database, under the assumption that the key names in the database and the given pattern have limited length.",
-        summary: "Returns all key names that match a pattern.",
+        complexity: "O(N) for N keys in the database",
+        summary: "Searches the entire database for names that fit a glob.",
         ..spec(69, "keys", 2, Flags::READONLY)
     },
     Spec {
@@ -190,15 +190,15 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::None,
         route: Route::ReadAll(Combine::Cursor),
         since: "2.8.0",
-        complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
-        summary: "Iterates over the key names in the database.",
+        complexity: "O(N) for N keys visited",
+        summary: "Returns a batch of keys and the cursor for the next batch.",
         ..spec(70, "scan", -2, Flags::READONLY)
     },
     Spec {
         handler: Some(scan::randomkey),
         keys: Keys::None,
         route: Route::ReadAll(Combine::Pick),
-        summary: "Returns a random key name from the database.",
+        summary: "Picks one unexpired key at random.",
         ..spec(71, "randomkey", 1, Flags::READONLY)
     },
     Spec {
@@ -206,15 +206,15 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::Session,
         subcommands: object::SUBCOMMANDS,
         since: "2.2.3",
-        complexity: "Depends on subcommand.",
-        summary: "A container for object introspection commands.",
+        complexity: "See each subcommand",
+        summary: "Groups the subcommands that report a key's metadata.",
         ..spec(72, "object", -2, Flags::NONE)
     },
     Spec {
         handler: Some(dump::dump),
         since: "2.6.0",
-        complexity: "O(1) to access the key and additional O(N*M) to serialize it, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1).",
-        summary: "Returns a serialized representation of the value stored at a key.",
+        complexity: "O(N) for N bytes of the value",
+        summary: "Encodes a key's value as an RDB payload for RESTORE.",
         ..spec(73, "dump", 2, Flags::READONLY)
     },
     RESTORE,
@@ -223,7 +223,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         flags: RESTORE.flags.or(Flags::ASKING),
         group: Group::Server,
         category: DANGEROUS,
-        summary: "The same, for tools that move keys between the nodes of a Redis Cluster.",
+        summary: "Works like RESTORE, for tools that migrate keys within Redis Cluster.",
         id: RESTORE_IDS[1],
         name: "restore-asking",
         ..RESTORE
@@ -234,8 +234,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::WriteAll(Combine::First),
         group: Group::Server,
         category: DANGEROUS,
-        complexity: "O(N) where N is the number of keys in the selected database",
-        summary: "Remove all keys from the current database.",
+        complexity: "O(N) for N keys in the database",
+        summary: "Empties the selected database.",
         ..spec(75, "flushdb", -1, Flags::WRITE)
     },
     Spec {
@@ -244,8 +244,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         route: Route::WriteAll(Combine::First),
         group: Group::Server,
         category: DANGEROUS,
-        complexity: "O(N) where N is the total number of keys in all databases",
-        summary: "Removes all keys from all databases.",
+        complexity: "O(N) for N keys in all databases",
+        summary: "Empties every database.",
         ..spec(76, "flushall", -1, Flags::WRITE)
     },
     Spec {
@@ -255,8 +255,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         group: Group::Server,
         category: DANGEROUS,
         since: "4.0.0",
-        complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
-        summary: "Swaps two databases.",
+        complexity: "O(N) for N clients blocked in either database",
+        summary: "Gives each of two databases the other's keys.",
         ..spec(77, "swapdb", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
@@ -264,7 +264,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::Custom(sort::positions),
         category: SORTED,
         complexity: SORT_COMPLEXITY,
-        summary: "Sorts the elements in a list, a set, or a sorted set, optionally storing the result.",
+        summary: "Orders a collection by value or by other keys, and returns or stores the result.",
         ..spec(
             78,
             "sort",
@@ -278,30 +278,30 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         category: SORTED,
         since: "7.0.0",
         complexity: SORT_COMPLEXITY,
-        summary: "Returns the sorted elements of a list, a set, or a sorted set.",
+        summary: "Works like SORT without the STORE option.",
         ..spec(79, "sort_ro", -2, Flags::READONLY.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(ttl::remove_expired),
         keys: ALL,
         since: "0.1.0",
-        complexity: "O(N) where N is the number of keys.",
-        summary: "Removes keys that are past their expiry; proposed by the leader.",
+        complexity: "O(N) for N keys",
+        summary: "Removes expired keys; proposed by the leader.",
         ..spec(EXPIRE, "__expire", -2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::evict),
         since: "0.1.0",
         complexity: "O(1)",
-        summary: "Removes a key to make room, unless it has changed; proposed by the leader.",
+        summary: "Evicts a key unless it has changed; proposed by the leader.",
         ..spec(EVICT, "__evict", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(ttl::touch),
         keys: ALL,
         since: "0.1.0",
-        complexity: "O(N) where N is the number of keys.",
-        summary: "Notes that a follower's clients have read these keys.",
+        complexity: "O(N) for N keys",
+        summary: "Records that a follower's clients have read these keys.",
         ..spec(TOUCH, "__touch", -2, Flags::READONLY.or(Flags::FAST))
     },
 ];

@@ -22,111 +22,111 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(ends::LPUSH),
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Prepends one or more elements to a list. Creates the key if it doesn't exist.",
+        complexity: "O(N) for N elements given",
+        summary: "Pushes elements onto a list's head and returns the new length.",
         ..spec(100, "lpush", -3, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(ends::RPUSH),
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Appends one or more elements to a list. Creates the key if it doesn't exist.",
+        complexity: "O(N) for N elements given",
+        summary: "Pushes elements onto a list's tail and returns the new length.",
         ..spec(101, "rpush", -3, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(ends::LPUSHX),
         since: "2.2.0",
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Prepends one or more elements to a list only when the list exists.",
+        complexity: "O(N) for N elements given",
+        summary: "Works like LPUSH, but never creates the list.",
         ..spec(102, "lpushx", -3, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(ends::RPUSHX),
         since: "2.2.0",
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Appends an element to a list only when the list exists.",
+        complexity: "O(N) for N elements given",
+        summary: "Works like RPUSH, but never creates the list.",
         ..spec(103, "rpushx", -3, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(ends::LPOP),
-        complexity: "O(N) where N is the number of elements returned",
-        summary: "Returns the first elements in a list after removing it. Deletes the list if the last element was popped.",
+        complexity: "O(N) for N elements popped",
+        summary: "Pops one element, or a given number, from a list's head.",
         ..spec(104, "lpop", -2, POP)
     },
     Spec {
         handler: Some(ends::RPOP),
-        complexity: "O(N) where N is the number of elements returned",
-        summary: "Returns and removes the last elements of a list. Deletes the list if the last element was popped.",
+        complexity: "O(N) for N elements popped",
+        summary: "Pops one element, or a given number, from a list's tail.",
         ..spec(105, "rpop", -2, POP)
     },
     Spec {
         handler: Some(elements::llen),
-        summary: "Returns the length of a list.",
+        summary: "Counts a list's elements.",
         ..spec(106, "llen", 2, Flags::READ_FAST)
     },
     Spec {
         handler: Some(elements::lrange),
-        complexity: "O(S+N) where S is the distance of start offset from HEAD for small lists, from nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the specified range.",
-        summary: "Returns a range of elements from a list.",
+        complexity: "O(S + N) for S elements skipped and N returned",
+        summary: "Reads a list between two indexes, both included.",
         ..spec(107, "lrange", 4, Flags::READ)
     },
     Spec {
         handler: Some(elements::lindex),
-        complexity: "O(N) where N is the number of elements to traverse to get to the element at index. This makes asking for the first or the last element of the list O(1).",
-        summary: "Returns an element from a list by its index.",
+        complexity: "O(N) for N elements in the list; O(1) at either end",
+        summary: "Reads one list position; negative positions count from the tail.",
         ..spec(108, "lindex", 3, Flags::READ)
     },
     Spec {
         handler: Some(elements::lset),
-        complexity: "O(N) where N is the length of the list. Setting either the first or the last element of the list is O(1).",
-        summary: "Sets the value of an element in a list by its index.",
+        complexity: "O(N) for N elements in the list; O(1) at either end",
+        summary: "Overwrites one existing list position.",
         ..spec(109, "lset", 4, Flags::GROW)
     },
     Spec {
         handler: Some(elements::linsert),
         since: "2.2.0",
-        complexity: "O(N) where N is the number of elements to traverse before seeing the value pivot. This means that inserting somewhere on the left end on the list (head) can be considered O(1) and inserting somewhere on the right end (tail) is O(N).",
-        summary: "Inserts an element before or after another element in a list.",
+        complexity: "O(N) for N elements in the list",
+        summary: "Adds a list element next to the first occurrence of a pivot.",
         ..spec(110, "linsert", 5, Flags::GROW)
     },
     Spec {
         handler: Some(elements::lrem),
-        complexity: "O(N+M) where N is the length of the list and M is the number of elements removed.",
-        summary: "Removes elements from a list. Deletes the list if the last element was removed.",
+        complexity: "O(N) for N elements in the list",
+        summary: "Deletes all or some occurrences of a value in a list.",
         ..spec(111, "lrem", 4, Flags::WRITE)
     },
     Spec {
         handler: Some(elements::ltrim),
-        complexity: "O(N) where N is the number of elements to be removed by the operation.",
-        summary: "Removes elements from both ends a list. Deletes the list if all elements were trimmed.",
+        complexity: "O(N) for N elements dropped",
+        summary: "Keeps only the part of a list between two indexes.",
         ..spec(112, "ltrim", 4, Flags::WRITE)
     },
     Spec {
         handler: Some(elements::lpos),
         since: "6.0.6",
-        complexity: "O(N) where N is the number of elements in the list, for the average case. When searching for elements near the head or the tail of the list, or when the MAXLEN option is provided, the command may run in constant time.",
-        summary: "Returns the index of matching elements in a list.",
+        complexity: "O(N) for N elements compared",
+        summary: "Finds the positions at which a value occurs in a list.",
         ..spec(113, "lpos", -3, Flags::READ)
     },
     Spec {
         handler: Some(ends::lmove),
         keys: TWO_KEYS,
         since: "6.2.0",
-        summary: "Returns an element after popping it from one list and pushing it to another. Deletes the list if the last element was moved.",
+        summary: "Transfers one element between chosen ends of two lists, and replies with it.",
         ..spec(114, "lmove", 5, Flags::GROW)
     },
     Spec {
         handler: Some(ends::rpoplpush),
         keys: TWO_KEYS,
         since: "1.2.0",
-        summary: "Returns the last element of a list after removing and pushing it to another list. Deletes the list if the last element was popped.",
+        summary: "Works like LMOVE from the source's tail to the destination's head.",
         ..spec(115, "rpoplpush", 3, Flags::GROW)
     },
     Spec {
         handler: Some(ends::lmpop),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "7.0.0",
-        complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
-        summary: "Returns multiple elements from a list after removing them. Deletes the list if the last element was popped.",
+        complexity: "O(K + N) for K keys and N elements popped",
+        summary: "Pops from the first of the given lists that has elements.",
         ..spec(116, "lmpop", -4, Flags::WRITE.or(Flags::MOVABLE_KEYS))
     },
     Spec {
@@ -134,8 +134,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",
-        complexity: "O(N) where N is the number of provided keys.",
-        summary: "Removes and returns the first element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        complexity: "O(N) for N keys",
+        summary: "Pops the head of the first non-empty list, waiting up to a timeout for one.",
         ..spec(117, "blpop", -3, BLOCKING)
     },
     Spec {
@@ -143,8 +143,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "2.0.0",
-        complexity: "O(N) where N is the number of provided keys.",
-        summary: "Removes and returns the last element in a list. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        complexity: "O(N) for N keys",
+        summary: "Pops the tail of the first non-empty list, waiting up to a timeout for one.",
         ..spec(118, "brpop", -3, BLOCKING)
     },
     Spec {
@@ -152,7 +152,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::FOR_SOURCE),
         keys: TWO_KEYS,
         since: "6.2.0",
-        summary: "Pops an element from a list, pushes it to another list and returns it. Blocks until an element is available otherwise. Deletes the list if the last element was moved.",
+        summary: "Works like LMOVE, but waits up to a timeout if the source is empty.",
         ..spec(119, "blmove", 6, Flags::GROW.or(Flags::BLOCKING))
     },
     Spec {
@@ -160,7 +160,7 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::FOR_SOURCE),
         keys: TWO_KEYS,
         since: "2.2.0",
-        summary: "Pops an element from a list, pushes it to another list and returns it. Block until an element is available otherwise. Deletes the list if the last element was popped.",
+        summary: "Works like RPOPLPUSH, but waits up to a timeout if the source is empty.",
         ..spec(120, "brpoplpush", 4, Flags::GROW.or(Flags::BLOCKING))
     },
     Spec {
@@ -168,8 +168,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_FIRST),
         keys: Keys::Counted { at: 2, first: 0 },
         since: "7.0.0",
-        complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
-        summary: "Pops the first element from one of multiple lists. Blocks until an element is available otherwise. Deletes the list if the last element was popped.",
+        complexity: "O(K + N) for K keys and N elements popped",
+        summary: "Works like LMPOP, but waits up to a timeout if all lists are empty.",
         ..spec(121, "blmpop", -5, BLOCKING.or(Flags::MOVABLE_KEYS))
     },
 ];

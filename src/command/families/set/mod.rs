@@ -20,112 +20,112 @@ const fn spec(id: u16, name: &'static str, arity: i32, flags: Flags) -> Spec {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(members::sadd),
-        complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
-        summary: "Adds one or more members to a set. Creates the key if it doesn't exist.",
+        complexity: "O(N) for N members given",
+        summary: "Inserts members into a set and returns how many are new.",
         ..spec(150, "sadd", -3, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(members::srem),
-        complexity: "O(N) where N is the number of members to be removed.",
-        summary: "Removes one or more members from a set. Deletes the set if the last member was removed.",
+        complexity: "O(N) for N members given",
+        summary: "Deletes the given set members and returns how many existed.",
         ..spec(151, "srem", -3, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(members::scard),
-        summary: "Returns the number of members in a set.",
+        summary: "Counts a set's members.",
         ..spec(152, "scard", 2, Flags::READ_FAST)
     },
     Spec {
         handler: Some(members::sismember),
-        summary: "Determines whether a member belongs to a set.",
+        summary: "Returns 1 if a set contains the value, otherwise 0.",
         ..spec(153, "sismember", 3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(members::smismember),
         since: "6.2.0",
-        complexity: "O(N) where N is the number of elements being checked for membership",
-        summary: "Determines whether multiple members belong to a set.",
+        complexity: "O(N) for N members given",
+        summary: "Works like SISMEMBER for each of several values.",
         ..spec(154, "smismember", -3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(members::smembers),
-        complexity: "O(N) where N is the set cardinality.",
-        summary: "Returns all members of a set.",
+        complexity: "O(N) for N members returned",
+        summary: "Reads an entire set.",
         ..spec(155, "smembers", 2, Flags::READ)
     },
     Spec {
         handler: Some(members::spop),
-        complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
-        summary: "Returns one or more random members from a set after removing them. Deletes the set if the last member was popped.",
+        complexity: "O(N) for N members returned",
+        summary: "Takes randomly chosen members out of a set and replies with them.",
         ..spec(156, "spop", -2, POP)
     },
     Spec {
         handler: Some(members::srandmember),
-        complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed count.",
-        summary: "Get one or multiple random members from a set",
+        complexity: "O(N) for N members returned",
+        summary: "Samples a set without changing it; a negative count allows repeats.",
         ..spec(157, "srandmember", -2, Flags::READ)
     },
     Spec {
         handler: Some(members::smove),
         keys: TWO_KEYS,
-        summary: "Moves a member from one set to another.",
+        summary: "Transfers a value between two sets atomically, if the source has it.",
         ..spec(158, "smove", 4, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(algebra::SINTER),
         keys: EVERY_KEY,
-        complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
-        summary: "Returns the intersect of multiple sets.",
+        complexity: "O(K * N) for K sets, the smallest with N members",
+        summary: "Lists the members that all given sets share.",
         ..spec(159, "sinter", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::SUNION),
         keys: EVERY_KEY,
-        complexity: "O(N) where N is the total number of elements in all given sets.",
-        summary: "Returns the union of multiple sets.",
+        complexity: "O(N) for N members in all sets",
+        summary: "Lists the members found in any of the given sets.",
         ..spec(160, "sunion", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::SDIFF),
         keys: EVERY_KEY,
-        complexity: "O(N) where N is the total number of elements in all given sets.",
-        summary: "Returns the difference of multiple sets.",
+        complexity: "O(K * N) for K sets, the first with N members",
+        summary: "Lists the members of the first set that are in none of the others.",
         ..spec(161, "sdiff", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::sinterstore),
         keys: EVERY_KEY,
-        complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
-        summary: "Stores the intersect of multiple sets in a key.",
+        complexity: "O(K * N) for K sets, the smallest with N members",
+        summary: "Writes the result of SINTER to a destination key.",
         ..spec(162, "sinterstore", -3, Flags::GROW)
     },
     Spec {
         handler: Some(algebra::SUNIONSTORE),
         keys: EVERY_KEY,
-        complexity: "O(N) where N is the total number of elements in all given sets.",
-        summary: "Stores the union of multiple sets in a key.",
+        complexity: "O(N) for N members in all sets",
+        summary: "Writes the result of SUNION to a destination key.",
         ..spec(163, "sunionstore", -3, Flags::GROW)
     },
     Spec {
         handler: Some(algebra::SDIFFSTORE),
         keys: EVERY_KEY,
-        complexity: "O(N) where N is the total number of elements in all given sets.",
-        summary: "Stores the difference of multiple sets in a key.",
+        complexity: "O(K * N) for K sets, the first with N members",
+        summary: "Writes the result of SDIFF to a destination key.",
         ..spec(164, "sdiffstore", -3, Flags::GROW)
     },
     Spec {
         handler: Some(algebra::sintercard),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "7.0.0",
-        complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
-        summary: "Returns the number of members of the intersect of multiple sets.",
+        complexity: "O(K * N) for K sets, the smallest with N members",
+        summary: "Counts the members that all given sets share, up to an optional limit.",
         ..spec(165, "sintercard", -3, Flags::READ.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(members::sscan),
         since: "2.8.0",
-        complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
-        summary: "Iterates over members of a set.",
+        complexity: "O(N) for N members visited",
+        summary: "Returns a batch of set members and the cursor for the next batch.",
         ..spec(166, "sscan", -3, Flags::READ)
     },
 ];

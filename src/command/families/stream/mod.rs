@@ -62,65 +62,65 @@ const SECOND: Keys = Keys::Range {
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(add::xadd),
-        complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.",
-        summary: "Appends a new message to a stream. Creates the key if it doesn't exist.",
+        complexity: "O(1), plus O(N) for N entries trimmed",
+        summary: "Writes an entry at a stream's end and returns its ID; can also trim.",
         ..spec(370, "xadd", -5, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(range::xlen),
-        summary: "Return the number of messages in a stream.",
+        summary: "Counts a stream's entries.",
         ..spec(371, "xlen", 2, Flags::READ_FAST)
     },
     Spec {
         handler: Some(range::XRANGE),
-        complexity: "O(N) with N being the number of elements being returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
-        summary: "Returns the messages from a stream within a range of IDs.",
+        complexity: "O(N) for N entries returned",
+        summary: "Reads the stream entries between two IDs, oldest first.",
         ..spec(372, "xrange", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::XREVRANGE),
-        complexity: "O(N) with N being the number of elements returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
-        summary: "Returns the messages from a stream within a range of IDs in reverse order.",
+        complexity: "O(N) for N entries returned",
+        summary: "Reads the stream entries between two IDs, newest first.",
         ..spec(373, "xrevrange", -4, Flags::READ)
     },
     Spec {
         handler: Some(read::xread),
         waits: Some(&read::WAITS),
         keys: Keys::Streams { from: 1 },
-        complexity: "O(N) with N being the number of elements returned.",
-        summary: "Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise.",
+        complexity: "O(N) for N entries returned",
+        summary: "Reads each stream after a given ID; with BLOCK, waits for new entries.",
         ..spec(374, "xread", -4, READ_MANY)
     },
     Spec {
         handler: Some(add::xtrim),
-        complexity: "O(N), with N being the number of evicted entries. Constant times are very small however, since entries are organized in macro nodes containing multiple entries that can be released with a single deallocation.",
-        summary: "Deletes messages from the beginning of a stream.",
+        complexity: "O(N) for N entries trimmed",
+        summary: "Drops a stream's oldest entries, down to a length or a minimum ID.",
         ..spec(375, "xtrim", -4, Flags::WRITE)
     },
     Spec {
         handler: Some(change::xdel),
-        complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
-        summary: "Returns the number of messages after removing them from a stream.",
+        complexity: "O(N) for N IDs",
+        summary: "Deletes stream entries by ID and returns how many existed.",
         ..spec(376, "xdel", -3, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(change::xsetid),
-        summary: "An internal command for replicating stream values.",
+        summary: "Overwrites a stream's last ID, and optionally its counters.",
         ..spec(377, "xsetid", -3, Flags::GROW_FAST)
     },
     Spec {
         keys: Keys::None,
         route: Route::Session,
-        complexity: "Depends on subcommand.",
-        summary: "A container for stream introspection commands.",
+        complexity: "See each subcommand",
+        summary: "Groups the subcommands that describe streams and their consumers.",
         subcommands: XINFO,
         ..spec(378, "xinfo", -2, Flags::NONE)
     },
     Spec {
         keys: Keys::None,
         route: Route::Session,
-        complexity: "Depends on subcommand.",
-        summary: "A container for consumer groups commands.",
+        complexity: "See each subcommand",
+        summary: "Groups the subcommands that manage a stream's consumers.",
         subcommands: XGROUP,
         ..spec(381, "xgroup", -2, Flags::NONE)
     },
@@ -128,69 +128,69 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         handler: Some(read_group::xreadgroup),
         waits: Some(&read_group::WAITS),
         keys: Keys::Streams { from: 4 },
-        complexity: "For each stream mentioned: O(M) with M being the number of elements returned. If M is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1). On the other side when XREADGROUP blocks, XADD will pay the O(N) time in order to serve the N clients blocked on the stream getting new data.",
-        summary: "Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise.",
+        complexity: "O(N) for N entries returned",
+        summary: "Gives a consumer its group's undelivered entries, or rereads its pending ones.",
         ..spec(388, "xreadgroup", -7, READ_FOR_GROUP)
     },
     Spec {
         handler: Some(pending::xack),
-        complexity: "O(1) for each message ID processed.",
-        summary: "Returns the number of messages that were successfully acknowledged by the consumer group member of a stream.",
+        complexity: "O(N) for N IDs",
+        summary: "Marks entries as processed, so that they are no longer pending in a group.",
         ..spec(389, "xack", -4, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(pending::xpending),
-        complexity: "O(N) with N being the number of elements returned, so asking for a small fixed number of entries per call is O(1). O(M), where M is the total number of entries scanned when used with the IDLE filter. When the command returns just the summary and the list of consumers is small, it runs in O(1) time; otherwise, an additional O(N) time for iterating every consumer.",
-        summary: "Returns the information and entries from a stream consumer group's pending entries list.",
+        complexity: "O(N) for N pending entries examined, or N consumers in the summary form",
+        summary: "Summarizes or lists a group's unacknowledged entries.",
         ..spec(390, "xpending", -3, Flags::READ)
     },
     Spec {
         handler: Some(claim::xclaim),
-        complexity: "O(log N) with N being the number of messages in the PEL of the consumer group.",
-        summary: "Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member.",
+        complexity: "O(M log N) for M IDs and N pending entries",
+        summary: "Reassigns the given pending entries to a consumer if they are idle long enough.",
         ..spec(391, "xclaim", -6, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(claim::xautoclaim),
         since: "6.2.0",
-        complexity: "O(1) if COUNT is small.",
-        summary: "Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member.",
+        complexity: "O(N) for N pending entries examined",
+        summary: "Scans for idle pending entries and reassigns them to a consumer.",
         ..spec(392, "xautoclaim", -6, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(delete::XACKDEL),
         since: "8.2.0",
-        complexity: "O(1) for each entry ID processed.",
-        summary: "Acknowledges and conditionally deletes one or multiple entries for a stream consumer group.",
+        complexity: "O(N) for N IDs",
+        summary: "Combines XACK for one group with XDELEX.",
         ..spec(395, "xackdel", -6, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(delete::XDELEX),
         since: "8.2.0",
-        complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
-        summary: "Deletes one or multiple entries from the stream, with regard to the groups that know of them.",
+        complexity: "O(N) for N IDs",
+        summary: "Works like XDEL, with a choice of how to treat entries that groups still reference.",
         ..spec(396, "xdelex", -5, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(nack::xnack),
         since: "8.8.0",
         version: version::SECOND,
-        complexity: "O(log N) for each entry ID, with N being the number of pending entries.",
-        summary: "Takes pending entries from their consumers, so that others can claim them at once.",
+        complexity: "O(M log N) for M IDs and N pending entries",
+        summary: "Releases pending entries, so that other consumers can claim them at once.",
         ..spec(397, "xnack", -7, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(idempotency::xcfgset),
         since: "8.6.0",
         version: version::SECOND,
-        summary: "Sets for how long, and how many, idempotent IDs of each producer a stream remembers.",
+        summary: "Limits the age and number of idempotent IDs that a stream keeps per producer.",
         ..spec(398, "xcfgset", -2, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(idempotency::xidmprecord),
         since: "8.6.2",
         version: version::SECOND,
-        summary: "An internal command that gives an existing entry an idempotent ID.",
+        summary: "Attaches a producer's idempotent ID to an existing entry, as in AOF replay.",
         ..spec(399, "xidmprecord", 5, Flags::GROW_FAST)
     },
 ];
@@ -199,39 +199,39 @@ const XGROUP: &[Spec] = &[
     Spec {
         handler: Some(group::create),
         keys: SECOND,
-        summary: "Creates a consumer group.",
+        summary: "Adds a group that reads a stream after a given ID.",
         ..spec(382, "xgroup|create", -5, Flags::GROW)
     },
     Spec {
         handler: Some(group::createconsumer),
         keys: SECOND,
         since: "6.2.0",
-        summary: "Creates a consumer in a consumer group.",
+        summary: "Registers a consumer name before its first read.",
         ..spec(383, "xgroup|createconsumer", 5, Flags::GROW)
     },
     Spec {
         handler: Some(group::delconsumer),
         keys: SECOND,
-        summary: "Deletes a consumer from a consumer group.",
+        summary: "Drops a consumer and reports how many pending entries it had.",
         ..spec(384, "xgroup|delconsumer", 5, Flags::WRITE)
     },
     Spec {
         handler: Some(group::destroy),
         keys: SECOND,
-        complexity: "O(N) where N is the number of entries in the group's pending entries list (PEL).",
-        summary: "Destroys a consumer group.",
+        complexity: "O(N) for N pending entries",
+        summary: "Drops a group with its consumers and pending entries.",
         ..spec(385, "xgroup|destroy", 4, Flags::WRITE)
     },
     Spec {
         keys: Keys::None,
         route: Route::Session,
-        summary: "Returns helpful text about the different subcommands.",
+        summary: "Lists the subcommands and their usage.",
         ..spec(386, "xgroup|help", 2, Flags::LOADING.or(Flags::STALE))
     },
     Spec {
         handler: Some(group::setid),
         keys: SECOND,
-        summary: "Sets the last-delivered ID of a consumer group.",
+        summary: "Moves the position from which a group reads new entries.",
         ..spec(387, "xgroup|setid", -5, Flags::WRITE)
     },
 ];
@@ -240,25 +240,25 @@ const XINFO: &[Spec] = &[
     Spec {
         handler: Some(info::consumers),
         keys: SECOND,
-        summary: "Returns a list of the consumers in a consumer group.",
+        summary: "Shows the pending count and idle time of each consumer in a group.",
         ..spec(393, "xinfo|consumers", 4, Flags::READONLY)
     },
     Spec {
         handler: Some(info::groups),
         keys: SECOND,
-        summary: "Returns a list of the consumer groups of a stream.",
+        summary: "Shows the position, lag and pending count of each group on a stream.",
         ..spec(394, "xinfo|groups", 3, Flags::READONLY)
     },
     Spec {
         handler: Some(info::stream),
         keys: SECOND,
-        summary: "Returns information about a stream.",
+        summary: "Shows a stream's length, IDs and counters; FULL adds entries and groups.",
         ..spec(379, "xinfo|stream", -3, Flags::READONLY)
     },
     Spec {
         keys: Keys::None,
         route: Route::Session,
-        summary: "Returns helpful text about the different subcommands.",
+        summary: "Lists the subcommands and their usage.",
         ..spec(380, "xinfo|help", 2, Flags::LOADING.or(Flags::STALE))
     },
 ];

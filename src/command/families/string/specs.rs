@@ -29,39 +29,39 @@ const QUICK: Flags = WRITE.or(Flags::FAST);
 pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(get),
-        summary: "Returns the string value of a key.",
+        summary: "Reads a string, or null if the key is missing.",
         ..spec(1, "get", 2, READ)
     },
     Spec {
         handler: Some(set::set),
-        summary: "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
+        summary: "Stores a string in place of any old value, with an optional condition and expiry.",
         ..spec(2, "set", -3, WRITE)
     },
     Spec {
         handler: Some(number::incr),
-        summary: "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
+        summary: "Adds 1 to a counter and returns the result.",
         ..spec(3, "incr", 2, QUICK)
     },
     Spec {
         handler: Some(set::mset),
         keys: PAIRS,
         since: "1.0.1",
-        complexity: "O(N) where N is the number of keys to set.",
-        summary: "Atomically creates or modifies the string values of one or more keys.",
+        complexity: "O(N) for N keys",
+        summary: "Stores several strings, given as key-value pairs.",
         ..spec(4, "mset", -3, WRITE)
     },
     Spec {
         handler: Some(mget),
         keys: ALL,
-        complexity: "O(N) where N is the number of keys to retrieve.",
-        summary: "Atomically returns the string values of one or more keys.",
+        complexity: "O(N) for N keys",
+        summary: "Reads several keys, with null for each that holds no string.",
         ..spec(5, "mget", -2, READ)
     },
     Spec {
         handler: Some(slice::append),
         since: "2.0.0",
-        complexity: "O(1). The amortized time complexity is O(1) assuming the appended value is small and the already present value is of any size, since the string doubles the free space available on every reallocation.",
-        summary: "Appends a string to the value of a key. Creates the key if it doesn't exist.",
+        complexity: "Amortized O(N) for N bytes written",
+        summary: "Extends a string at its end and returns the new length.",
         ..spec(6, "append", 3, QUICK)
     },
     // Simulates a command of the next release, for upgrade tests.
@@ -69,110 +69,110 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(slice::append),
         version: version::NEWEST + 1,
-        summary: "Appends a string to the value of a key. For tests of upgrades.",
+        summary: "Works like APPEND. For upgrade tests.",
         ..spec(49, "append.next", 3, QUICK)
     },
     Spec {
         handler: Some(number::decr),
-        summary: "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
+        summary: "Subtracts 1 from a counter and returns the result.",
         ..spec(7, "decr", 2, QUICK)
     },
     Spec {
         handler: Some(number::decrby),
-        summary: "Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist.",
+        summary: "Subtracts an integer from a counter and returns the result.",
         ..spec(8, "decrby", 3, QUICK)
     },
     Spec {
         handler: Some(set::getdel),
         since: "6.2.0",
-        summary: "Returns the string value of a key after deleting the key.",
+        summary: "Removes a string key and replies with what it held.",
         ..spec(9, "getdel", 2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(condition::delifeq),
         since: "9.0.0",
-        summary: "Deletes a key if its value matches the string given.",
+        summary: "Compares a string with the argument, and removes the key when they are equal.",
         ..spec(23, "delifeq", 3, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(set::getex),
         since: "6.2.0",
-        summary: "Returns the string value of a key after setting its expiration time.",
+        summary: "Reads a string, and can change or cancel its expiry in the same step.",
         ..spec(10, "getex", -2, Flags::WRITE.or(Flags::FAST))
     },
     Spec {
         handler: Some(slice::getrange),
         since: "2.4.0",
-        complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
-        summary: "Returns a substring of the string stored at a key.",
+        complexity: "O(N) for N bytes returned",
+        summary: "Reads the bytes between two offsets of a string, both included.",
         ..spec(11, "getrange", 4, Flags::READONLY)
     },
     Spec {
         handler: Some(set::getset),
-        summary: "Returns the previous string value of a key after setting it to a new value.",
+        summary: "Swaps in a new string and replies with the old one.",
         ..spec(12, "getset", 3, QUICK)
     },
     Spec {
         handler: Some(number::incrby),
-        summary: "Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
+        summary: "Adds an integer to a counter and returns the result.",
         ..spec(13, "incrby", 3, QUICK)
     },
     Spec {
         handler: Some(number::incrbyfloat),
         since: "2.6.0",
-        summary: "Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
+        summary: "Adds a decimal number to a numeric string and returns the result.",
         ..spec(14, "incrbyfloat", 3, QUICK)
     },
     Spec {
         handler: Some(lcs::lcs),
         keys: TWO,
         since: "7.0.0",
-        complexity: "O(N*M) where N and M are the lengths of s1 and s2, respectively",
-        summary: "Finds the longest common substring.",
+        complexity: "O(N * M) for strings of N and M bytes",
+        summary: "Compares two strings for their longest common subsequence, its length or its positions.",
         ..spec(15, "lcs", -3, Flags::READONLY)
     },
     Spec {
         handler: Some(set::msetnx),
         keys: PAIRS,
         since: "1.0.1",
-        complexity: "O(N) where N is the number of keys to set.",
-        summary: "Atomically modifies the string values of one or more keys only when all keys don't exist.",
+        complexity: "O(N) for N keys",
+        summary: "Works like MSET, but writes nothing if any of the keys exists.",
         ..spec(16, "msetnx", -3, WRITE)
     },
     Spec {
         handler: Some(set::psetex),
         since: "2.6.0",
-        summary: "Sets both string value and expiration time in milliseconds of a key. The key is created if it doesn't exist.",
+        summary: "Stores a string that expires after a number of milliseconds.",
         ..spec(17, "psetex", 4, WRITE)
     },
     Spec {
         handler: Some(set::setex),
         since: "2.0.0",
-        summary: "Sets the string value and expiration time of a key. Creates the key if it doesn't exist.",
+        summary: "Stores a string that expires after a number of seconds.",
         ..spec(18, "setex", 4, WRITE)
     },
     Spec {
         handler: Some(set::setnx),
-        summary: "Set the string value of a key only when the key doesn't exist.",
+        summary: "Stores a string unless the key is taken, and reports whether it did.",
         ..spec(19, "setnx", 3, QUICK)
     },
     Spec {
         handler: Some(slice::setrange),
         since: "2.2.0",
-        complexity: "O(1), not counting the time taken to copy the new string in place. Usually, this string is very small so the amortized complexity is O(1). Otherwise, complexity is O(M) with M being the length of the value argument.",
-        summary: "Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist.",
+        complexity: "Amortized O(N) for N bytes written",
+        summary: "Writes bytes into a string at an offset, filling any gap with zeros.",
         ..spec(20, "setrange", 4, WRITE)
     },
     Spec {
         handler: Some(strlen),
         since: "2.2.0",
-        summary: "Returns the length of a string value.",
+        summary: "Reports how many bytes a string holds.",
         ..spec(21, "strlen", 2, READ)
     },
     Spec {
         handler: Some(slice::getrange),
-        complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
-        summary: "Returns a substring from a string value.",
+        complexity: "O(N) for N bytes returned",
+        summary: "Works like GETRANGE, under its older name.",
         ..spec(22, "substr", 4, Flags::READONLY)
     },
     Spec {
@@ -180,31 +180,31 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         keys: Keys::CountedPairs,
         since: "8.4.0",
         version: version::SECOND,
-        complexity: "O(N) where N is the number of keys to set.",
-        summary: "Atomically sets several strings with one condition and one expiry.",
+        complexity: "O(N) for N keys",
+        summary: "Works like MSET, with one condition and one expiry for all keys.",
         ..spec(24, "msetex", -4, WRITE.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(condition::delex),
         since: "8.4.0",
         version: version::SECOND,
-        complexity: "O(N) where N is the length of the value that is compared.",
-        summary: "Deletes a key, optionally only if its value or digest meets a condition.",
+        complexity: "O(N) for N bytes of the value",
+        summary: "Removes a key, optionally after checking its value or digest.",
         ..spec(25, "delex", -2, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(condition::digest),
         since: "8.4.0",
         version: version::SECOND,
-        complexity: "O(N) where N is the length of the value.",
-        summary: "Returns the XXH3 hash of a string in hexadecimal.",
+        complexity: "O(N) for N bytes of the value",
+        summary: "Hashes a string with XXH3, for the IFDEQ and IFDNE conditions.",
         ..spec(26, "digest", 2, READ)
     },
     Spec {
         handler: Some(increx::increx),
         since: "8.8.0",
         version: version::SECOND,
-        summary: "Increments a number within optional bounds and sets its expiry.",
+        summary: "Adds to a counter, with optional bounds and expiry, and reports the amount applied.",
         ..spec(27, "increx", -2, QUICK)
     },
 ];

@@ -30,232 +30,232 @@ pub(in crate::command) const SPECS: &[Spec] = &[
     Spec {
         handler: Some(add::zadd),
         since: "1.2.0",
-        complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-        summary: "Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist.",
+        complexity: "O(M log N) for M members given and N stored",
+        summary: "Assigns scores to new or existing sorted set members.",
         ..spec(250, "zadd", -4, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(score::zscore),
         since: "1.2.0",
-        summary: "Returns the score of a member in a sorted set.",
+        summary: "Looks up one member's score, or null if it is missing.",
         ..spec(251, "zscore", 3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(score::zmscore),
         since: "6.2.0",
-        complexity: "O(N) where N is the number of members being requested.",
-        summary: "Returns the score of one or more members in a sorted set.",
+        complexity: "O(N) for N members given",
+        summary: "Works like ZSCORE for each of several members.",
         ..spec(252, "zmscore", -3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(add::zincrby),
         since: "1.2.0",
-        complexity: "O(log(N)) where N is the number of elements in the sorted set.",
-        summary: "Increments the score of a member in a sorted set.",
+        complexity: "O(log N) for N members",
+        summary: "Adds a number to a member's score and returns the result.",
         ..spec(253, "zincrby", 4, Flags::GROW_FAST)
     },
     Spec {
         handler: Some(score::zcard),
         since: "1.2.0",
-        summary: "Returns the number of members in a sorted set.",
+        summary: "Counts a sorted set's members.",
         ..spec(254, "zcard", 2, Flags::READ_FAST)
     },
     Spec {
         handler: Some(add::zrem),
         since: "1.2.0",
-        complexity: "O(M*log(N)) with N being the number of elements in the sorted set and M the number of elements to be removed.",
-        summary: "Removes one or more members from a sorted set. Deletes the sorted set if all members were removed.",
+        complexity: "O(M log N) for M members given and N stored",
+        summary: "Deletes the given sorted set members and returns how many existed.",
         ..spec(255, "zrem", -3, Flags::WRITE_FAST)
     },
     Spec {
         handler: Some(score::ZRANK),
         since: "2.0.0",
-        complexity: "O(log(N))",
-        summary: "Returns the index of a member in a sorted set ordered by ascending scores.",
+        complexity: "O(log N) for N members",
+        summary: "Reports how many members sort before the given one.",
         ..spec(256, "zrank", -3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(score::ZREVRANK),
         since: "2.0.0",
-        complexity: "O(log(N))",
-        summary: "Returns the index of a member in a sorted set ordered by descending scores.",
+        complexity: "O(log N) for N members",
+        summary: "Reports how many members sort after the given one.",
         ..spec(257, "zrevrank", -3, Flags::READ_FAST)
     },
     Spec {
         handler: Some(range::ZRANGE),
         since: "1.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
-        summary: "Returns members in a sorted set within a range of indexes.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads part of a sorted set, selected by rank, score or name.",
         ..spec(258, "zrange", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zrangestore),
         keys: TWO_KEYS,
         since: "6.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements stored into the destination key.",
-        summary: "Stores a range of members from sorted set in a key.",
+        complexity: "O(log N + M log M) for M of N members copied",
+        summary: "Writes the result of ZRANGE to a destination key.",
         ..spec(259, "zrangestore", -5, Flags::GROW)
     },
     Spec {
         handler: Some(range::ZREVRANGE),
         since: "1.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
-        summary: "Returns members in a sorted set within a range of indexes in reverse order.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads the members between two ranks, counted from the highest score.",
         ..spec(260, "zrevrange", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zrangebyscore),
         since: "1.0.5",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Returns members in a sorted set within a range of scores.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads the members between two scores, lowest first.",
         ..spec(261, "zrangebyscore", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zrevrangebyscore),
         since: "2.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Returns members in a sorted set within a range of scores in reverse order.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads the members between two scores, highest first.",
         ..spec(262, "zrevrangebyscore", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zrangebylex),
         since: "2.8.9",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Returns members in a sorted set within a lexicographical range.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads equally scored members between two names, in ascending byte order.",
         ..spec(263, "zrangebylex", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zrevrangebylex),
         since: "2.8.9",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Returns members in a sorted set within a lexicographical range in reverse order.",
+        complexity: "O(log N + M) for M of N members returned",
+        summary: "Reads equally scored members between two names, in descending byte order.",
         ..spec(264, "zrevrangebylex", -4, Flags::READ)
     },
     Spec {
         handler: Some(range::zcount),
         since: "2.0.0",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Returns the count of members in a sorted set that have scores within a range.",
+        complexity: "O(log N) for N members",
+        summary: "Reports how many members lie between two scores.",
         ..spec(265, "zcount", 4, Flags::READ_FAST)
     },
     Spec {
         handler: Some(range::zlexcount),
         since: "2.8.9",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Returns the number of members in a sorted set within a lexicographical range.",
+        complexity: "O(log N) for N members",
+        summary: "Reports how many equally scored members lie between two names.",
         ..spec(266, "zlexcount", 4, Flags::READ_FAST)
     },
     Spec {
         handler: Some(pop::ZPOPMIN),
         since: "5.0.0",
-        complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
+        complexity: "O(M log N) for M of N members removed",
+        summary: "Pops one member, or a given number, from a sorted set's low end.",
         ..spec(267, "zpopmin", -2, POP)
     },
     Spec {
         handler: Some(pop::ZPOPMAX),
         since: "5.0.0",
-        complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted set if the last member was popped.",
+        complexity: "O(M log N) for M of N members removed",
+        summary: "Pops one member, or a given number, from a sorted set's high end.",
         ..spec(268, "zpopmax", -2, POP)
     },
     Spec {
         handler: Some(pop::zmpop),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "7.0.0",
-        complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Returns the highest- or lowest-scoring members from one or more sorted sets after removing them. Deletes the sorted set if the last member was popped.",
+        complexity: "O(K + M log N) for K keys and M of N members removed",
+        summary: "Pops from either end of the first given sorted set that has members.",
         ..spec(269, "zmpop", -4, Flags::WRITE.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(range::zremrangebyrank),
         since: "2.0.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
-        summary: "Removes members in a sorted set within a range of indexes. Deletes the sorted set if all members were removed.",
+        complexity: "O(M log N) for M of N members removed",
+        summary: "Deletes the members between two ranks and returns their count.",
         ..spec(270, "zremrangebyrank", 4, Flags::WRITE)
     },
     Spec {
         handler: Some(range::zremrangebyscore),
         since: "1.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
-        summary: "Removes members in a sorted set within a range of scores. Deletes the sorted set if all members were removed.",
+        complexity: "O(M log N) for M of N members removed",
+        summary: "Deletes the members between two scores and returns their count.",
         ..spec(271, "zremrangebyscore", 4, Flags::WRITE)
     },
     Spec {
         handler: Some(range::zremrangebylex),
         since: "2.8.9",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
-        summary: "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all members were removed.",
+        complexity: "O(M log N) for M of N members removed",
+        summary: "Deletes equally scored members between two names and returns their count.",
         ..spec(272, "zremrangebylex", 4, Flags::WRITE)
     },
     Spec {
         handler: Some(score::zrandmember),
         since: "6.2.0",
-        complexity: "O(N) where N is the number of members returned",
-        summary: "Returns one or more random members from a sorted set.",
+        complexity: "O(N) for N members returned",
+        summary: "Samples a sorted set's members, optionally with their scores.",
         ..spec(273, "zrandmember", -2, Flags::READ)
     },
     Spec {
         handler: Some(algebra::zunion),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "6.2.0",
-        complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
-        summary: "Returns the union of multiple sorted sets.",
+        complexity: "O(N + M log M) for N input members and M results",
+        summary: "Lists the members found in any input, ordered by their combined scores.",
         ..spec(274, "zunion", -3, Flags::READ.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zinter),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "6.2.0",
-        complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
-        summary: "Returns the intersect of multiple sorted sets.",
+        complexity: "O(K * N + M log M) for K inputs, the smallest with N members, and M results",
+        summary: "Lists the members that all inputs share, ordered by their combined scores.",
         ..spec(275, "zinter", -3, Flags::READ.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zdiff),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "6.2.0",
-        complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
-        summary: "Returns the difference between multiple sorted sets.",
+        complexity: "O(K * N + M log M) for K inputs, the first with N members, and M results",
+        summary: "Lists the members of the first input that are in none of the others, by score.",
         ..spec(276, "zdiff", -3, Flags::READ.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zunionstore),
         keys: Keys::Counted { at: 2, first: 1 },
         since: "2.0.0",
-        complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
-        summary: "Stores the union of multiple sorted sets in a key.",
+        complexity: "O(N + M log M) for N input members and M results",
+        summary: "Writes the result of ZUNION to a destination key.",
         ..spec(277, "zunionstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zinterstore),
         keys: Keys::Counted { at: 2, first: 1 },
         since: "2.0.0",
-        complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
-        summary: "Stores the intersect of multiple sorted sets in a key.",
+        complexity: "O(K * N + M log M) for K inputs, the smallest with N members, and M results",
+        summary: "Writes the result of ZINTER to a destination key.",
         ..spec(278, "zinterstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zdiffstore),
         keys: Keys::Counted { at: 2, first: 1 },
         since: "6.2.0",
-        complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
-        summary: "Stores the difference of multiple sorted sets in a key.",
+        complexity: "O(K * N + M log M) for K inputs, the first with N members, and M results",
+        summary: "Writes the result of ZDIFF to a destination key.",
         ..spec(279, "zdiffstore", -4, Flags::GROW.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(algebra::zintercard),
         keys: Keys::Counted { at: 1, first: 0 },
         since: "7.0.0",
-        complexity: "O(N*K) worst case with N being the smallest input sorted set, K being the number of input sorted sets.",
-        summary: "Returns the number of members of the intersect of multiple sorted sets.",
+        complexity: "O(K * N) for K inputs, the smallest with N members",
+        summary: "Counts the members that all inputs share, up to an optional limit.",
         ..spec(280, "zintercard", -3, Flags::READ.or(Flags::MOVABLE_KEYS))
     },
     Spec {
         handler: Some(score::zscan),
         since: "2.8.0",
-        complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
-        summary: "Iterates over members and scores of a sorted set.",
+        complexity: "O(N) for N members visited",
+        summary: "Returns a batch of scored members and the cursor for the next batch.",
         ..spec(281, "zscan", -3, Flags::READ)
     },
     Spec {
@@ -263,8 +263,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Removes and returns the member with the lowest score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
+        complexity: "O(log N) for N members",
+        summary: "Pops the minimum of the first non-empty sorted set, waiting up to a timeout for one.",
         ..spec(282, "bzpopmin", -3, BLOCKING.or(Flags::FAST))
     },
     Spec {
@@ -272,8 +272,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_LAST),
         keys: KEYS_AND_TIMEOUT,
         since: "5.0.0",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Removes and returns the member with the highest score from one or more sorted sets. Blocks until a member available otherwise.  Deletes the sorted set if the last element was popped.",
+        complexity: "O(log N) for N members",
+        summary: "Pops the maximum of the first non-empty sorted set, waiting up to a timeout for one.",
         ..spec(283, "bzpopmax", -3, BLOCKING.or(Flags::FAST))
     },
     Spec {
@@ -281,8 +281,8 @@ pub(in crate::command) const SPECS: &[Spec] = &[
         waits: Some(&blocking::TIMEOUT_FIRST),
         keys: Keys::Counted { at: 2, first: 0 },
         since: "7.0.0",
-        complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Removes and returns a member by score from one or more sorted sets. Blocks until a member is available otherwise. Deletes the sorted set if the last element was popped.",
+        complexity: "O(K + M log N) for K keys and M of N members removed",
+        summary: "Works like ZMPOP, but waits up to a timeout if all sorted sets are empty.",
         ..spec(284, "bzmpop", -5, BLOCKING.or(Flags::MOVABLE_KEYS))
     },
 ];

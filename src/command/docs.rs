@@ -1,0 +1,76 @@
+//! A command's summary and complexity at a cluster version.
+//!
+//! Scripts can read these texts through `COMMAND DOCS` and `COMMAND HELP`, so a logged script must replay with the
+//! texts of its version. `docs_v2.txt` has those of versions 1 and 2, most of which come from Redis' command
+//! reference. It must never change. A line holds a name, a summary and a complexity, separated by tabs.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use crate::catalog::version;
+
+use super::spec::Spec;
+
+#[derive(Clone, Copy)]
+pub(super) struct Docs {
+    pub summary: &'static str,
+    pub complexity: &'static str,
+}
+
+static VERSION_2: LazyLock<HashMap<&str, Docs>> = LazyLock::new(|| {
+    let parse = |line: &'static str| {
+        let (name, rest) = line.split_once('\t')?;
+        let (summary, complexity) = rest.split_once('\t')?;
+        Some((
+            name,
+            Docs {
+                summary,
+                complexity,
+            },
+        ))
+    };
+    include_str!("docs_v2.txt")
+        .lines()
+        .filter_map(parse)
+        .collect()
+});
+
+impl Docs {
+    pub fn of(spec: &Spec, version: u16) -> Docs {
+        if version < version::THIRD
+            && let Some(docs) = VERSION_2.get(spec.name)
+        {
+            return *docs;
+        }
+        Docs {
+            summary: spec.summary,
+            complexity: spec.complexity,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::golden::grammar::request;
+    use crate::command::introspect::command_at;
+    use crate::net::resp::{Protocol, encode};
+
+    #[test]
+    fn released_versions_keep_their_texts() {
+        let mut names: Vec<&str> = VERSION_2.keys().copied().collect();
+        names.sort_unstable();
+        let docs = format!("command docs {}", names.join(" "));
+        for (version, checksum) in [
+            (version::FIRST, 2_815_545_669),
+            (version::SECOND, 2_583_908_680),
+        ] {
+            let mut bytes = Vec::new();
+            for line in [docs.as_str(), "command help"] {
+                let reply = request(line, |args| command_at(args, version).unwrap());
+                encode(&reply, Protocol::Resp2, &mut bytes);
+            }
+            assert_eq!(crc32fast::hash(&bytes), checksum, "version {version}");
+        }
+    }
+}
