@@ -35,7 +35,8 @@ def await_groups(nodes: list[Server], count: int) -> None:
     def is_settled(node: Server) -> bool:
         info = node.info("cluster")
         is_clean = info.get("cluster_groups") == str(count) and info.get("cluster_unowned_keys") == "0"
-        return is_clean and "cluster_state:ok" in node.ask("CLUSTER", "INFO")
+        state = node.ask("CLUSTER", "INFO")
+        return is_clean and "cluster_state:ok" in state and "cluster_slots_ok:16384" in state
 
     harness.until(lambda: all(map(is_settled, nodes)), f"{count} groups")
 

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut};
 
 use crate::base::clock;
-use crate::base::limits::GROUP_DOWN_AFTER_MS;
+use crate::base::limits::{GROUP_DOWN_AFTER_MS, SPLIT_WAIT_MS};
 use crate::base::slot::SlotRange;
 use crate::catalog::{Decision, Handover};
 use crate::raft::{EPOCH_MAX, Member, Split, display_term, epoch_of, term_in};
@@ -32,6 +32,8 @@ pub struct GroupMap {
     /// Each report with the time of its arrival, on the steady clock.
     groups: BTreeMap<u16, (GroupView, u64)>,
     changes: u64,
+    /// The group that the last split added, and when.
+    newest: Option<(u16, u64)>,
 }
 
 impl GroupMap {
@@ -50,11 +52,20 @@ impl GroupMap {
             epoch: split.parent_epoch,
             ..unreported(split.parent, &split.staying)
         });
+        if !self.groups.contains_key(&split.group) {
+            self.newest = Some((split.group, clock::monotonic_ms()));
+        }
         self.merge(GroupView {
             epoch: split.epoch.unwrap_or(split.parent_epoch),
             is_undecided: split.epoch.is_some(),
             ..unreported(split.group, &split.leaving)
         });
+    }
+
+    /// The group that a split added so recently that it may still be in its first election.
+    pub fn starting_group(&self) -> Option<u16> {
+        let (group, since_ms) = self.newest?;
+        (clock::monotonic_ms() < since_ms + SPLIT_WAIT_MS).then_some(group)
     }
 
     /// Keeps or removes each undecided group, once there is a `decision` on it.

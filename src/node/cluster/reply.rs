@@ -158,7 +158,8 @@ fn info(view: &ClusterView, topology: &Topology) -> String {
         served.map(count).sum::<usize>(),
         groups.iter().map(count).sum::<usize>(),
     );
-    let is_ok = served == SLOTS && !topology.is_bootstrapping;
+    // A split is no failure, and ioredis never completes a `connect()` that sees `fail`.
+    let is_ok = (served == SLOTS || topology.is_only_splitting(view)) && !topology.is_bootstrapping;
     let state = if is_ok { "ok" } else { "fail" };
     let nodes: usize = groups.iter().map(|group| group.members.len()).sum();
     let epoch = groups.iter().map(|group| group.term).max().unwrap_or(0);

@@ -424,3 +424,34 @@ fn info_shows_replication_as_redis() {
         "{disconnected}"
     );
 }
+
+#[test]
+fn the_first_election_after_a_split_is_no_cluster_failure() {
+    let group = |start, end, age_ms| GroupView {
+        slots: crate::base::slot::SlotRange { start, end },
+        age_ms,
+        ..GroupView::default()
+    };
+    let (old, new) = (group(0, 8192, None), group(8192, 16384, None));
+    let failed = group(8192, 16384, Some(9000));
+    for (local, view, other, starting_group, state) in [
+        (&old, leader_view(), &new, Some(8192), "ok"),
+        (&new, leaderless_view(), &old, Some(8192), "ok"),
+        (&old, leader_view(), &new, None, "fail"),
+        (&old, leader_view(), &failed, Some(8192), "fail"),
+        (&old, leaderless_view(), &new, Some(8192), "fail"),
+    ] {
+        let topology = Topology {
+            local: local.clone(),
+            others: vec![other.clone()],
+            starting_group,
+            ..Topology::default()
+        };
+        let info = info(&view, &topology);
+        assert!(
+            info.contains(&format!("cluster_state:{state}")),
+            "{topology:?}"
+        );
+        assert!(!info.contains("cluster_slots_fail:0"), "{info}");
+    }
+}

@@ -45,6 +45,8 @@ pub struct Topology {
     pub owned: Option<SlotRange>,
     /// A split from or to this group waits for its decision.
     pub is_split_undecided: bool,
+    /// The group that a split has just added, during the time allowed for its first election.
+    pub starting_group: Option<u16>,
     /// Digest of the shared catalog.
     pub catalog_digest: u64,
 }
@@ -86,6 +88,16 @@ impl Topology {
         groups.push(local);
         groups.sort_by_key(|group| group.slots.start);
         groups
+    }
+
+    /// Whether only a recent split explains the groups that lack a known leader. Their commands wait and do not fail.
+    pub fn is_only_splitting(&self, view: &ClusterView) -> bool {
+        let is_up_or_unreported =
+            |group: &GroupView| group.leader_id.is_some() || group.age_ms.is_none();
+        self.starting_group.is_some_and(|id| {
+            (view.has_quorum || id == self.local.slots.start)
+                && self.others.iter().all(is_up_or_unreported)
+        })
     }
 
     /// `RAFT GROUPS`

@@ -130,6 +130,7 @@ impl Groups {
             has_unowned_keys: catalog.has_unowned_keys(),
             owned: Some(catalog.slots()).filter(|slots| slots.count() > 0),
             is_split_undecided: catalog.undecided().is_some() || catalog.awaited().is_some(),
+            starting_group: map.starting_group(),
             catalog_digest,
             local,
             others,

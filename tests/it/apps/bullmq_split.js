@@ -9,6 +9,8 @@ const { Cluster } = require('ioredis');
 const [host, port] = process.argv[2].split(':');
 const prefix = process.argv[3];
 const PATIENCE_MS = 60_000;
+// Starting node.js on a busy machine can outlast ioredis' default of one second.
+const OPTIONS = { slotsRefreshTimeout: 30_000 };
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 function fail(error) {
@@ -17,7 +19,7 @@ function fail(error) {
 }
 
 async function main() {
-  const options = () => ({ prefix, connection: new Cluster([{ host, port }]).on('error', fail) });
+  const options = () => ({ prefix, connection: new Cluster([{ host, port }], OPTIONS).on('error', fail) });
   const [added, ran, completed] = [[], [], []];
   const queue = new Queue('jobs', options()).on('error', fail);
   const events = new QueueEvents('jobs', { ...options(), lastEventId: '0' }).on('error', fail);

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::groups::serves_all_slots;
 use crate::kit::{Cluster, Script, ok};
 
 use super::{python, root, timed_command};
@@ -45,7 +46,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
         cluster.await_some("all groups serve", |cluster| {
             let info = cluster.try_run(node, "CLUSTER INFO")?;
             let info = (!info.is_error("")).then(|| info.text())?;
-            (info.contains("cluster_state:ok") && info.contains(&size)).then_some(())
+            (serves_all_slots(&info) && info.contains(&size)).then_some(())
         });
     }
 }

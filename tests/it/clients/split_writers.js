@@ -9,6 +9,8 @@ const { createCluster } = require('redis');
 const [host, port] = process.argv[2].split(':');
 const KEYS = 8;
 const SCRIPT = "return redis.call('INCR', KEYS[1])";
+// Starting node.js on a busy machine can outlast ioredis' default of one second.
+const OPTIONS = { slotsRefreshTimeout: 30_000 };
 let isStopping = false;
 
 function fail(error) {
@@ -18,7 +20,7 @@ function fail(error) {
 
 // Each way to write adds one to a counter, and returns the new value.
 function ioredis() {
-  const cluster = new Redis.Cluster([{ host, port }]).on('error', fail);
+  const cluster = new Redis.Cluster([{ host, port }], OPTIONS).on('error', fail);
   const last = (replies) => {
     for (const [error] of replies) assert.equal(error, null);
     return replies.at(-1)[1];

@@ -58,6 +58,11 @@ fn split_command(cluster: &Cluster, nodes: std::ops::Range<usize>, options: &str
         .into()
 }
 
+/// Whether a reply to `CLUSTER INFO` shows a leader for every slot. The state alone is also `ok` during a split.
+pub fn serves_all_slots(info: &str) -> bool {
+    info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
+}
+
 /// Waits until every running node knows `count` groups with leaders, and holds only its own group's keys.
 pub fn await_groups(cluster: &Cluster, count: usize) {
     cluster.await_some("all groups are settled", |cluster| {
@@ -65,7 +70,7 @@ pub fn await_groups(cluster: &Cluster, count: usize) {
             let state = cluster
                 .try_run(node, "CLUSTER INFO")
                 .map(|one| format_reply(&one));
-            state.is_some_and(|state| state.contains("cluster_state:ok"))
+            state.is_some_and(|state| serves_all_slots(&state))
                 && cluster.info(node, "cluster", "cluster_groups") == count.to_string()
                 && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
         };

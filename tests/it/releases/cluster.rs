@@ -137,7 +137,7 @@ fn groups_open(name: &str) {
         for _ in 0..2 {
             nodes.start(&all);
             nodes.cluster.await_some("all groups", |cluster| {
-                let is_ok = |info: Value| info.text().contains("cluster_state:ok");
+                let is_ok = |info: Value| crate::groups::serves_all_slots(&info.text());
                 let knows =
                     |&node: &usize| cluster.try_run(node, "CLUSTER INFO").is_some_and(is_ok);
                 all.iter().all(knows).then_some(())

@@ -40,7 +40,7 @@ fn await_groups(cluster: &Cluster, node: usize, groups: usize) {
             .try_run(node, "CLUSTER INFO")
             .map(|info| info.text());
         let info = info.unwrap_or_default();
-        field(&info, "cluster_state") == Some("ok")
+        crate::groups::serves_all_slots(&info)
             && field(&info, "cluster_size") == Some(&groups.to_string())
             && cluster.info(node, "cluster", "cluster_unowned_keys") == "0"
     });
