@@ -1,11 +1,48 @@
-//! Compiles the C code: Lua, and the server's allocator.
+//! Compiles the C code (Lua, and the server's allocator), and records the commit.
 
 use std::env;
+use std::path::Path;
+use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     mimalloc();
     lua();
+    println!("cargo:rerun-if-env-changed=QUORATE_COMMIT");
+    let commit = env::var("QUORATE_COMMIT")
+        .ok()
+        .or_else(git_commit)
+        .unwrap_or_default();
+    assert!(
+        commit.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        "QUORATE_COMMIT must be a commit hash, or empty"
+    );
+    println!("cargo:rustc-env=QUORATE_BUILD_COMMIT={commit:.8}");
+}
+
+/// The checked-out commit, in release builds only: each new commit recompiles the crate.
+fn git_commit() -> Option<String> {
+    // A copy of the sources may lie inside another project's repository.
+    if env::var("PROFILE").ok()? != "release" || !Path::new(".git").exists() {
+        return None;
+    }
+    let rev_parse = |args: &[&str]| {
+        let output = Command::new("git")
+            .arg("rev-parse")
+            .args(args)
+            .output()
+            .ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        output.status.success().then(|| text.trim().to_string())
+    };
+    for name in ["HEAD", "logs/HEAD", "refs/heads"] {
+        let path = rev_parse(&["--git-path", name])?;
+        // Cargo takes a missing path as changed, every time.
+        if Path::new(&path).exists() {
+            println!("cargo:rerun-if-changed={path}");
+        }
+    }
+    rev_parse(&["HEAD"])
 }
 
 /// mimalloc with size classes of 24, 40 and 56 bytes, which most keys fit and `src/rt/memory.rs` counts on.

@@ -1,6 +1,7 @@
 //! Types and settings that every layer uses: addresses, clocks, errors, slots, limits, configuration and metrics.
 
 pub mod address;
+pub mod build_info;
 pub mod clock;
 pub mod compat;
 pub mod config;

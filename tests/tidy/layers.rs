@@ -13,7 +13,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
         "node", "server", "api tools", "bin lib",
     ]),
     ("base::", &[
-        "address clock compat disk error escape glob key_version layout limits slot sync",
+        "address build_info clock compat disk error escape glob key_version layout limits slot sync",
         "config legacy merge metrics",
     ]),
     ("net::", &["http_client resp", "tls", "discovery resp_client"]),

@@ -1,8 +1,9 @@
 //! The server's command line as `--help`, the man page and shell completions describe it, from the table.
 
+use crate::base::build_info::{self, COMMIT, VERSION};
+
 use super::directive::{Directive, Effect, Kind};
 use super::level::{Consistency, Durability};
-use super::startup::VERSION;
 use super::table::{DIRECTIVES, SECTIONS};
 
 pub use super::startup::Query;
@@ -77,7 +78,7 @@ pub struct Entry {
 
 /// The output of `--version`.
 pub fn version() -> String {
-    format!("quorate {VERSION}\n")
+    format!("quorate {}\n", build_info::label(VERSION, COMMIT))
 }
 
 /// The output of `--help`: the usage, the lines of `tools`, then every directive with range and default.

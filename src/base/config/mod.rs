@@ -37,6 +37,7 @@ mod typed;
 mod value;
 pub mod words;
 
+pub use crate::base::build_info::VERSION;
 pub use cluster::FollowerMode;
 pub use eviction::{Eviction, EvictionOrder, Policy};
 pub use file::Rename;
@@ -47,7 +48,7 @@ pub use output_limit::{OutputLimit, OutputLimits};
 pub use redact::{is_secret, redact, redact_arguments};
 pub use rewrite::replace_file;
 pub use settings::{Changes, Config, SetError};
-pub use startup::{Recovery, Startup, VERSION};
+pub use startup::{Recovery, Startup};
 pub use table::Name;
 pub use typed::{BackupPlan, ClientTls, LogBackend, LogLevel, RaftCore};
 pub use value::parse_memory;

@@ -12,9 +12,6 @@ use super::redact::redact_arguments;
 use super::settings::Config;
 use super::words;
 
-/// The product's version.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
 /// The action that the command line requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Startup {
@@ -422,6 +419,10 @@ mod tests {
             assert_eq!(run(line).unwrap_err(), expected, "{line}");
         }
         assert!(run("--help").unwrap_err().contains("--durability"));
-        assert!(run("-v").unwrap_err().contains(VERSION));
+        assert!(
+            run("-v")
+                .unwrap_err()
+                .contains(crate::base::build_info::VERSION)
+        );
     }
 }

@@ -7,6 +7,7 @@
 //! - estimates of the expiry cycle, and the LRU clock;
 //! - traffic between nodes, which is not counted in bytes.
 
+use crate::base::build_info::{COMMIT, VERSION};
 use crate::base::compat::REDIS_VERSION;
 
 use super::histogram::Histogram;
@@ -23,7 +24,8 @@ pub(super) fn server(snapshot: &Snapshot, lines: &mut Lines) {
         .add("redis_version", REDIS_VERSION)
         .add("redis_mode", server.mode())
         .add("server_name", "quorate")
-        .add("quorate_version", env!("CARGO_PKG_VERSION"))
+        .add("quorate_version", VERSION)
+        .add("quorate_commit", COMMIT)
         .add("os", &server.os)
         .add("arch_bits", usize::BITS)
         .add("multiplexing_api", server.multiplexing_api)

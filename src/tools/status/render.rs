@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::groups::Group;
+use crate::base::build_info;
+
 use super::report::{Backup, Health, Member, Report};
 
 const HEADINGS: [&str; 8] = [
@@ -30,6 +32,7 @@ pub fn json(report: &Report) -> Value {
             "lag_entries": member.lag_entries,
             "applied_index": member.applied_index,
             "version": member.version,
+            "commit": member.commit,
         })
     };
     let backup = |backup: &Backup| {
@@ -135,7 +138,10 @@ fn table(members: &[Member]) -> String {
             number(member.lag_entries),
             number(member.applied_index),
             member.zone.clone().unwrap_or("-".into()),
-            member.version.clone().unwrap_or("-".into()),
+            build_info::label(
+                member.version.as_deref().unwrap_or("-"),
+                member.commit.as_deref().unwrap_or_default(),
+            ),
             member.id.clone(),
         ]);
     }

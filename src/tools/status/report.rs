@@ -52,6 +52,7 @@ pub struct Member {
     pub lag_entries: Option<u64>,
     pub applied_index: Option<u64>,
     pub version: Option<String>,
+    pub commit: Option<String>,
 }
 
 /// The newest scheduled backup. The options are `None` before the first one.
@@ -177,6 +178,7 @@ impl Report {
             lag_entries,
             applied_index: status.and_then(|status| status.number("raft_applied_index")),
             version: status.and_then(|status| text(status.info.text("quorate_version"))),
+            commit: status.and_then(|status| text(status.info.text("quorate_commit"))),
         });
     }
 }
@@ -255,6 +257,17 @@ mod tests {
             .map(|member| (member.id().into(), Ok(member)));
         let nodes = silent.into_iter().chain(nodes).collect();
         Report::of(&ProbeResults { seed_id, nodes }, lag_max)
+    }
+
+    #[test]
+    fn members_show_their_commit_if_they_report_one() {
+        let new = node(1, "quorate_version:0.2.0\nquorate_commit:1a2b3c4d");
+        let report = report(vec![new, node(2, "quorate_version:0.1.0")], 10);
+        let text = crate::tools::status::render::text(&report);
+        assert!(
+            text.contains(" 0.2.0 (1a2b3c4d) ") && text.contains(" 0.1.0  "),
+            "{text}"
+        );
     }
 
     #[test]

@@ -30,6 +30,10 @@ fn hello_and_info_report_redis_7_4_and_the_server_name() {
     assert_eq!(client.info("redis_version"), "7.4.0");
     assert_eq!(client.info("server_name"), "quorate");
     assert_eq!(client.info("quorate_version"), env!("CARGO_PKG_VERSION"));
+    assert_eq!(
+        client.info("quorate_commit"),
+        quorate::base::build_info::COMMIT
+    );
     assert!(client.run("INFO prometheus").text().contains("# TYPE "));
 }
 

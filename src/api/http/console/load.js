@@ -16,7 +16,8 @@ async function sample() {
   });
   if (samples.length > SAMPLES) samples.shift();
   const node = { ...fields(server), ...fields(raft) };
-  document.getElementById('node').textContent = `${node.raft_role}, version ${node.quorate_version}, up ${duration(node.uptime_in_seconds)}`;
+  const commit = node.quorate_commit ? ` (${node.quorate_commit})` : '';
+  document.getElementById('node').textContent = `${node.raft_role}, version ${node.quorate_version}${commit}, up ${duration(node.uptime_in_seconds)}`;
 }
 
 /// What `value` makes of each sample and the one before it, as points of a plot.

@@ -69,6 +69,7 @@ fn status_reports_a_single_node_with_a_password_tls_and_a_backup() {
         "members": [{
             "id": node["id"].as_str().unwrap(), "address": at, "role": "leader", "zone": null,
             "reachable": true, "version": env!("CARGO_PKG_VERSION"),
+            "commit": Some(quorate::base::build_info::COMMIT).filter(|commit| !commit.is_empty()),
             "lag_entries": node["lag_entries"].as_u64().unwrap(),
             "applied_index": node["applied_index"].as_u64().unwrap(),
         }],
