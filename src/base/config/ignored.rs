@@ -21,7 +21,7 @@ const ANNOUNCED: Effect = Ignored("see announce-address");
 const ACKNOWLEDGED: Effect =
     Ignored("every acknowledged write is on a quorum, or on all voters with durability all");
 const CLUSTER: Effect =
-    Ignored("the cluster is a Raft group; see cluster-peers, join and announce-address");
+    Ignored("Raft manages membership and failover; see cluster-peers, join and announce-address");
 const AOF: Effect = Ignored("there is no AOF; see log-backend and checkpoint-log-size");
 const RDB: Effect = Ignored("there is no RDB file");
 const WRITE_ERRORS: Effect = Fixed("a log write failure always stops writes");
@@ -39,7 +39,8 @@ const CERTIFICATE_USERS: Effect = Only(
 const TLS_RELOAD: Effect = Ignored("send SIGHUP or use CONFIG SET to reload certificates");
 const IMPORT: Effect = Ignored("keys always expire; use REPLICAOF or quorate import");
 const ZONE: Effect = Ignored("see zone");
-const SLOTS: Effect = Ignored("the leader serves all slots");
+const SLOTS: Effect =
+    Ignored("slots move only by RAFT SPLIT, and there are no per-slot statistics");
 const TYPES: Effect = Ignored("arrays and vector sets are not supported");
 const EVENT_LOOP: Effect = Ignored("each core schedules its own I/O");
 const TRANSPORTS: Effect = Ignored("Multipath TCP and RDMA are not supported");

@@ -5,7 +5,7 @@ use std::fmt;
 /// What must have happened to a write before its reply goes out. Ordered from weak to strong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Durability {
-    /// A quorum has it in memory; the operating system decides when to sync.
+    /// A quorum has written it to the page cache; no fsync is promised.
     Low,
     /// As `Low`, and synced at least every second.
     Medium,
