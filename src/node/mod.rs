@@ -1,12 +1,13 @@
 //! The engine: the request path from admission to reply. It joins the shards and Raft.
 //!
-//! | folder | what it does |
+//! | module | what it does |
 //! |---|---|
 //! | `event_loop` | a core's iterations, from startup to shutdown |
 //! | `request` | admits and routes a request, on its connection's core |
 //! | `core` | one core's state, and the messages between cores |
 //! | `order` | batches into log entries, entries into deliveries |
 //! | `raft_core` | state that only core 0 has: the Raft group, the log, checkpoints |
+//! | `peer_dispatch` | maps each call of another node to its handler |
 //! | `groups` | partitioning: splits, and commands for other groups |
 //! | `cluster` | bootstrap, membership, and calls between nodes |
 //!
@@ -29,6 +30,7 @@ mod core;
 mod event_loop;
 mod groups;
 mod order;
+mod peer_dispatch;
 mod raft_core;
 mod raft_status;
 mod request;

@@ -64,8 +64,8 @@ pub use lineage::{
     Destination, EPOCH_MAX, Split, display_term, epoch_of, group_of, is_splitting, term_in,
 };
 pub use network::{
-    Admission, Architecture, CallError, PeerCertificates, PeerConnection, PeerHandler, Transport,
-    TransportCounters, TransportOptions, response,
+    Admission, Architecture, CallError, PeerCall, PeerCertificates, PeerConnection, PeerHandler,
+    Transport, TransportCounters, TransportOptions, response,
 };
 
 /// Allocates the tables that openraft's histograms share, once for the process: 26 MB in a build without the patch

@@ -20,7 +20,9 @@ pub const LAYERS: &[(&str, Layers)] = &[
     ("data::", &["acl", "value", "keyspace rdb"]),
     ("storage::", &["lsm", "log", "checkpoint", "backup_store"]),
     ("features::", &["changes", "eventual pubsub tracking", "replicaof"]),
-    ("node::", &["raft_status", "order", "cluster", "groups", "raft_core", "core", "request", "event_loop"]),
+    ("node::", &[
+        "raft_status", "order", "cluster", "groups", "peer_dispatch", "raft_core", "core", "request", "event_loop",
+    ]),
     ("server::", &["socket", "inprocess", "assembly"]),
     ("api::", &["embed", "http"]),
 ];

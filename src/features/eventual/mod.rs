@@ -38,7 +38,7 @@ pub use databases::{Eventual, Runner, declare};
 pub use host::{Host, Join, Message, ReplicaRequest, ReplicaResponse};
 pub use replica::ReplicaStats;
 pub use routing::{NO_LEVEL, NO_WATCH, no_args};
-pub use sync::{EVENTUAL, Exchange};
+pub use sync::Exchange;
 
 use merging::{Item, SyncRequest, items};
 use stamp::Stamp;

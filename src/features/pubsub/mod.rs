@@ -37,6 +37,6 @@ pub use channel_counts::{ChannelCounts, Query, SubscriptionStats};
 pub use delivery::Message;
 pub use exchange::{PubSub, Shared};
 pub use notifications::each_change;
-pub use relay::{AFTER_SCRIPT, CHANNEL_COUNTS, GAP, PUBLISHED, PeerResponder, Relay};
+pub use relay::{PeerResponder, Relay};
 pub use script_counts::Scripts;
 pub use subscriptions::Kind;

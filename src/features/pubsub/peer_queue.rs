@@ -21,11 +21,11 @@ use crate::base::limits::{
     LARGE_VALUE_BYTES_PER_MS, PUBLISH_RETRY_MS, PUBLISH_THROTTLE_MS, PUBLISH_TIMEOUT_MS,
     PUBLISHED_CALL_BYTES_SOFT, PUBLISHED_WAITING_BYTES_MAX,
 };
+use crate::raft::PeerCall;
 use crate::rt::CoreInstant;
 
 use super::gap::Gap;
 use super::published::{PublishAck, Published};
-use super::relay::{AFTER_SCRIPT, GAP, PUBLISHED};
 
 /// One core's messages of one iteration, shared by the queues of all other nodes.
 pub struct Batch {
@@ -238,7 +238,7 @@ impl MessageQueue {
             None if !self.queue.is_empty() => self.next_messages(),
             None if self.is_responsive() => return None,
             gap => {
-                let mut request = vec![GAP];
+                let mut request = vec![PeerCall::Gap as u8];
                 let none = Gap::new(Instant::now());
                 gap.as_ref().unwrap_or(&none).write(&mut request);
                 (Call::Gap(gap), request.into())
@@ -258,11 +258,15 @@ impl MessageQueue {
             script_index = batch.script_index;
         }
         if script_index > self.script_index && !self.is_witness {
-            let request = [&[AFTER_SCRIPT][..], &script_index.to_le_bytes()].concat();
+            let request = [
+                &[PeerCall::AfterScript as u8][..],
+                &script_index.to_le_bytes(),
+            ]
+            .concat();
             return (Call::AfterScript(script_index), request.into());
         }
         let mut request = BytesMut::with_capacity(1 + bytes);
-        request.put_u8(PUBLISHED);
+        request.put_u8(PeerCall::Published as u8);
         for queued in self.queue.iter().take(count) {
             request.put_slice(&queued.batch.published.commands);
         }
@@ -357,8 +361,9 @@ mod tests {
     }
 
     /// Makes the next call and ends it with `result`. Returns its kind and outcomes.
-    fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (u8, Outcomes) {
-        let (kind, mut outcomes) = (queue.start_call().unwrap()[0], Outcomes::default());
+    fn call(queue: &mut MessageQueue, result: CallOutcome<'_>) -> (PeerCall, Outcomes) {
+        let kind = PeerCall::from_request(&queue.start_call().unwrap()).unwrap();
+        let mut outcomes = Outcomes::default();
         assert_eq!(queue.start_call(), None, "one at a time");
         queue.end_call(result, &mut outcomes);
         (kind, outcomes)
@@ -387,7 +392,7 @@ mod tests {
         }
         for _ in 0..3 {
             let (kind, outcomes) = call(&mut queue, TWO_RECEIVERS);
-            assert!(kind == PUBLISHED && outcomes.acks[0].1.peer_bytes > HALF);
+            assert!(kind == PeerCall::Published && outcomes.acks[0].1.peer_bytes > HALF);
         }
         assert!(queue.is_responsive() && queue.start_call().is_none());
     }
@@ -404,20 +409,27 @@ mod tests {
         assert_eq!(call(&mut queue, CallOutcome::NoResponse).1.dropped, 1);
         assert_eq!(publish(&mut queue, HALF, 0).dropped, 0);
         assert_eq!(publish(&mut queue, HALF, 0).dropped, 1);
-        assert_eq!(call(&mut queue, CallOutcome::NoResponse).0, GAP);
-        assert_eq!(call(&mut queue, TWO_RECEIVERS).0, GAP);
+        assert_eq!(call(&mut queue, CallOutcome::NoResponse).0, PeerCall::Gap);
+        assert_eq!(call(&mut queue, TWO_RECEIVERS).0, PeerCall::Gap);
         assert!(
             queue
                 .start_call()
-                .is_some_and(|request| request[0] == PUBLISHED)
+                .is_some_and(|request| request[0] == PeerCall::Published as u8)
         );
     }
 
     #[test]
     fn a_message_follows_the_script_that_published_before_it() {
         for (is_witness, expected) in [
-            (false, &[AFTER_SCRIPT, PUBLISHED, PUBLISHED][..]),
-            (true, &[PUBLISHED, PUBLISHED]),
+            (
+                false,
+                &[
+                    PeerCall::AfterScript,
+                    PeerCall::Published,
+                    PeerCall::Published,
+                ][..],
+            ),
+            (true, &[PeerCall::Published, PeerCall::Published]),
         ] {
             let (mut queue, mut kinds) = (MessageQueue::new(is_witness), Vec::new());
             for _ in 0..2 {

@@ -28,7 +28,7 @@ use crate::base::address::NodeAddress;
 use crate::base::limits::{PUBLISH_ORDER_MS, PUBLISH_TIMEOUT_MS, SUBSCRIBER_COUNT_TIMEOUT_MS};
 use crate::command::subscriber_counts::CountKind;
 use crate::raft::response::{error, ok, parse_ok};
-use crate::raft::{CallError, Group, Transport};
+use crate::raft::{CallError, Group, PeerCall, Transport};
 use crate::rt::{self, Parker, net};
 
 use super::channel_counts::{ChannelCounts, NameFilter, Query};
@@ -37,11 +37,6 @@ use super::peer_queue::{Batch, CallOutcome, MessageQueue, Outcomes};
 use super::progress::Progress;
 use super::published::Published;
 use super::subscriber_filter::SubscriberFilter;
-
-pub const PUBLISHED: u8 = 10;
-pub const CHANNEL_COUNTS: u8 = 11;
-pub const GAP: u8 = 14;
-pub const AFTER_SCRIPT: u8 = 15;
 
 /// Relays pub/sub messages between this node and the others. Runs on the Raft core.
 pub struct Relay {
@@ -294,7 +289,7 @@ impl Relay {
     /// Collects subscriber counts from the nodes that respond in time. A script's query counts the others as
     /// unreachable, and skips nodes known to be unresponsive.
     pub async fn channel_counts(&self, query: Query) -> ChannelCounts {
-        let mut request = vec![CHANNEL_COUNTS];
+        let mut request = vec![PeerCall::ChannelCounts as u8];
         query.write(&mut request);
         let request = Bytes::from(request);
         let is_for_script = matches!(query.filter, NameFilter::ForScript(_));

@@ -12,12 +12,11 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::limits::READ_REPORTS_QUEUED_MAX;
+use crate::raft::PeerCall;
 use crate::rt;
 
 use super::rpc;
 use super::rpc::Rpc;
-
-pub const ACCESS_REPORT: u8 = 13;
 
 /// The state of outgoing and incoming reports. Lives on the Raft core.
 #[derive(Default)]
@@ -45,7 +44,7 @@ impl Rpc {
         let Some(leader) = leader.filter(|_| !self.access_reports.is_in_flight.get()) else {
             return;
         };
-        let mut request = BytesMut::from(&[ACCESS_REPORT][..]);
+        let mut request = BytesMut::from(&[PeerCall::AccessReport as u8][..]);
         request.put_slice(commands);
         self.access_reports.is_in_flight.set(true);
         let rpc = self.clone();
@@ -57,7 +56,7 @@ impl Rpc {
     }
 
     /// Queues a follower's report, or drops it if the queue is full.
-    pub(super) fn handle_access_report(&self, commands: Bytes) -> Bytes {
+    pub fn handle_access_report(&self, commands: Bytes) -> Bytes {
         let mut received = self.access_reports.received.borrow_mut();
         if received.len() < READ_REPORTS_QUEUED_MAX {
             received.push(commands);

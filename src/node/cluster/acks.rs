@@ -25,7 +25,7 @@ use crate::base::limits::{
     ACK_LONG_POLL_MS, ACK_REQUEST_ENTRIES_MAX, FORWARD_RETRY_MS, SYNC_RETRY_MS, WAIT_ROUND_MS,
 };
 use crate::node::raft_status::{RaftRole, RaftStatus};
-use crate::raft::{Group, MemberProgress, Transport};
+use crate::raft::{Group, MemberProgress, PeerCall, Transport};
 use crate::rt::{self, net};
 use crate::storage::log::Log;
 
@@ -205,7 +205,7 @@ impl Acks {
         }
         let deadline = Instant::now() + timeout;
         let mut request = BytesMut::new();
-        request.put_u8(rpc::SYNC_UP_TO);
+        request.put_u8(PeerCall::SyncUpTo as u8);
         request.put_u64_le(wait.index);
         let request = request.freeze();
         let state = self.group.state();
@@ -236,7 +236,7 @@ impl Acks {
         synced
     }
 
-    /// Serves `SYNC_UP_TO`: syncs the local log once the requested index is applied.
+    /// Serves `PeerCall::SyncUpTo`: syncs the local log once the requested index is applied.
     pub async fn sync_up_to(self: Rc<Self>, request: Bytes) -> Bytes {
         let index = request
             .get(1..)
@@ -331,7 +331,7 @@ impl Acks {
         let leader = self.group.leader()?.address.parse().ok()?;
         let hold = deadline.saturating_duration_since(Instant::now());
         let mut request = BytesMut::new();
-        request.put_u8(rpc::ACKS);
+        request.put_u8(PeerCall::Acks as u8);
         request.put_u16_le(hold.as_millis() as u16);
         for target in self.targets().into_iter().take(ACK_REQUEST_ENTRIES_MAX) {
             request.put_u64_le(target.index);

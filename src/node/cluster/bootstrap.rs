@@ -20,14 +20,12 @@ use futures::future::join_all;
 
 use crate::base::address::NodeAddress;
 use crate::base::error::Fatal;
-use crate::raft::Member;
+use crate::raft::{Member, PeerCall};
 use crate::storage::log::meta::Meta;
 
 use super::membership::Cluster;
 use super::membership_rpc::{decode_join_request, encode_join_request};
 use super::rpc;
-
-pub const PROMISE: u8 = 42;
 
 /// Key in the meta store.
 const PROMISE_KEY: &str = "founder";
@@ -100,7 +98,7 @@ impl Promise {
     }
 }
 
-/// A peer's response to [`PROMISE`].
+/// A peer's response to [`PeerCall::Promise`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PromiseResponse {
     node: Member,
@@ -195,7 +193,7 @@ fn next_step(
 }
 
 impl Cluster {
-    /// Builds the response to [`PROMISE`].
+    /// Builds the response to [`PeerCall::Promise`].
     pub(super) async fn promise(&self, candidate_id: u64) -> Bytes {
         let is_member = || !self.rpc.group.state().members.is_empty();
         let promised = self.promise.handle_request(candidate_id, is_member()).await;
@@ -224,7 +222,7 @@ impl Cluster {
             return self.request_join(&discovered).await;
         }
         let (promised, grants) = (self.promise.to.get(), self.promise.grants.get());
-        let mut request = BytesMut::from(&[PROMISE][..]);
+        let mut request = BytesMut::from(&[PeerCall::Promise as u8][..]);
         request.put_u64_le(if promised == self.local.id {
             promised
         } else {

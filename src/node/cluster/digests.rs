@@ -25,6 +25,7 @@ use crate::base::limits::{
 };
 use crate::data::keyspace::OrderSlice;
 use crate::data::value::{DIGEST_BYTES, Digest};
+use crate::raft::PeerCall;
 
 use super::view::DigestView;
 
@@ -153,10 +154,10 @@ impl Digests {
     }
 
     /// Builds a request for a peer's samples after the last agreed index. It also carries any known mismatch.
-    pub fn request(&self, kind: u8) -> Bytes {
+    pub fn request(&self) -> Bytes {
         let state = self.0.borrow();
         let mut request = BytesMut::new();
-        request.put_u8(kind);
+        request.put_u8(PeerCall::Digests as u8);
         request.put_u8(DIGEST_VERSION);
         request.put_u64_le(state.view.agreed_index.unwrap_or(0));
         request.put_slice(
@@ -207,8 +208,10 @@ impl Digests {
 }
 
 /// Builds a request for all samples that a node retains.
-pub fn request_for_all(kind: u8) -> Bytes {
-    [&[kind, DIGEST_VERSION][..], &[0; 8]].concat().into()
+pub fn request_for_all() -> Bytes {
+    [&[PeerCall::Digests as u8, DIGEST_VERSION][..], &[0; 8]]
+        .concat()
+        .into()
 }
 
 /// Decodes a response. Returns `None` if it is truncated or of another version.
@@ -398,7 +401,7 @@ mod tests {
         assert!(digests.start_comparison(10_000));
         let mut response = BytesMut::new();
         assert_eq!(
-            digests.respond(&digests.request(6)[1..], &mut response),
+            digests.respond(&digests.request()[1..], &mut response),
             Some(())
         );
         let samples = decode_samples(&response).unwrap();
@@ -454,7 +457,7 @@ mod tests {
         );
         // Peers learn the result from the next request.
         let other = with_samples(&local);
-        let request = digests.request(6);
+        let request = digests.request();
         assert_eq!(other.respond(&request[1..], &mut BytesMut::new()), Some(()));
         let view = other.view();
         assert_eq!((view.agreed_index, view.mismatch), (Some(4), Some(report)));

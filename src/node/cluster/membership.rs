@@ -22,7 +22,9 @@ use crate::base::error::{Fatal, Unavailable};
 use crate::catalog::version;
 use crate::net::discovery::PeerDiscovery;
 use crate::net::resp::Error;
-use crate::raft::{CallError, ChangeError, Member, MemberState, Role, too_many_witnesses};
+use crate::raft::{
+    CallError, ChangeError, Member, MemberState, PeerCall, PeerHandler, Role, too_many_witnesses,
+};
 use crate::rt;
 use crate::storage::log::meta::Meta;
 
@@ -30,7 +32,7 @@ use super::bootstrap::Promise;
 use super::bootstrap_guard::BootstrapGuard;
 use super::cluster_id::{self, ClusterId};
 use super::group_map::GroupMap;
-use super::membership_rpc::{CHANGE, HELLO, HelloResponse, MembershipRpc, encode_join_request};
+use super::membership_rpc::{HelloResponse, encode_join_request};
 use super::rpc::Rpc;
 use super::{membership_rpc, removal, rpc, withheld_vote};
 
@@ -282,9 +284,6 @@ fn is_join_unfinished(meta: &Meta) -> bool {
 
 /// The interface to partitioning (`node/groups`).
 pub trait Partitioner {
-    /// Serves an RPC from another node, as [`PeerHandler::call`](crate::raft::PeerHandler::call) does.
-    fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes>;
-
     /// `RAFT SPLIT`, on the leader.
     fn split(
         self: Rc<Self>,
@@ -308,8 +307,12 @@ pub trait Partitioner {
 
 impl Cluster {
     /// Starts serving peer RPCs, and spawns the tasks that bootstrap or join the cluster.
-    pub fn start(self: Rc<Self>, mode: BootstrapMode, withholds_vote: bool) {
-        let handler = Rc::new(MembershipRpc(self.clone()));
+    pub fn start(
+        self: Rc<Self>,
+        handler: Rc<dyn PeerHandler>,
+        mode: BootstrapMode,
+        withholds_vote: bool,
+    ) {
         self.rpc.transport.serve(&self.rpc.group, handler);
         if withholds_vote {
             rt::spawn(self.clone().vote_once_caught_up());
@@ -661,7 +664,7 @@ impl Cluster {
         let no_leader = || refused(Unavailable::NoLeader.to_string());
         let leader: NodeAddress = leader.ok_or_else(no_leader)?;
         let mut request = BytesMut::new();
-        request.put_u8(CHANGE);
+        request.put_u8(PeerCall::ChangeMembership as u8);
         request.put_slice(change.as_bytes());
         let response = self.rpc.transport.call(&leader, request.freeze()).await;
         let response = response.map_err(|error| match error {
@@ -680,7 +683,7 @@ impl Cluster {
     /// Sends `hello` to `address`. Returns `None` if no node responds.
     pub async fn identify(&self, address: &NodeAddress) -> Option<HelloResponse> {
         let response = self
-            .call_peer(address, Bytes::from_static(&[HELLO]))
+            .call_peer(address, Bytes::from_static(&[PeerCall::Hello as u8]))
             .await?;
         membership_rpc::decode_hello(&response)
     }

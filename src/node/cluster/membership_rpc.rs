@@ -5,33 +5,21 @@
 //! | 3 hello | | 0, node id u64, 1 if already a cluster member, cluster id u64 or 0, newest supported version u16, 1 if a witness, its zone |
 //! | 4 admit | node id u64, 1 if it started without data + 2 if a witness + 4 if it has named its group + 8 if it keeps its role + 16 if it repeats an uncommitted join, length of its zone u8, its zone, its address | 0 it is a member, or an error as in `rpc` |
 //! | 17 admit as a learner | as for 4; a separate code, because an older leader would ignore a flag | 0 it is a member, or an error |
-//! | 80 to 89 | see `node/groups` | |
 //! | 5 change | the arguments of `RAFT` | 0, or an error as in `rpc` |
 //! | 42 | see `bootstrap` | |
 //! | 9 log end | 1 if the caller withholds its vote | 0, then term, leader and index of its last entry, u64 each, if it has one; 1 if it withholds its vote. Older versions omit both flags. |
-//!
-//! `rpc` handles all other calls.
 
 use std::rc::Rc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::catalog::version;
-use crate::raft::{Member, PeerHandler};
+use crate::raft::{Member, PeerCall};
 use crate::storage::log::Position;
 
-use super::bootstrap::PROMISE;
 use super::membership::{ChangeFailure, Cluster, JoinOptions};
-use super::removal::IS_MEMBER;
 use super::rpc;
-
-pub const HELLO: u8 = 3;
-pub const ADMIT: u8 = 4;
-const ADMIT_LEARNER: u8 = 17;
-pub const CHANGE: u8 = 5;
-pub const LOG_END: u8 = 9;
 
 /// A node's response to `hello`.
 pub struct HelloResponse {
@@ -99,7 +87,7 @@ pub fn decode_log_end(response: &[u8]) -> Option<LogEnd> {
 const NEW: u8 = 1;
 const WITNESS: u8 = 2;
 const NAMES_GROUP: u8 = 4;
-/// A flag rather than `ADMIT_LEARNER`, which a leader of release 1286908 would refuse to a voter that has moved.
+/// A flag rather than `AdmitLearner`, which a leader of release 1286908 would refuse to a voter that has moved.
 const KEEPS_ROLE: u8 = 8;
 const REPEATS_JOIN: u8 = 16;
 
@@ -114,9 +102,9 @@ pub fn encode_join_request(node: &Member, is_new: bool, options: JoinOptions) ->
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set);
     let mut request = BytesMut::new();
     request.put_u8(if options.is_learner {
-        ADMIT_LEARNER
+        PeerCall::AdmitLearner as u8
     } else {
-        ADMIT
+        PeerCall::Admit as u8
     });
     request.put_u64_le(node.id);
     request.put_u8(flags.map(|(_, flag)| flag).sum());
@@ -140,82 +128,63 @@ pub(super) fn decode_join_request(request: &[u8]) -> Option<(Member, bool, JoinO
     };
     let options = JoinOptions {
         names_group: flags & NAMES_GROUP != 0,
-        is_learner: request[0] == ADMIT_LEARNER,
+        is_learner: request[0] == PeerCall::AdmitLearner as u8,
         keeps_role: flags & KEEPS_ROLE != 0,
         repeats_join: flags & REPEATS_JOIN != 0,
     };
     Some((node, flags & NEW != 0, options))
 }
 
-/// Handles the peers' RPCs.
-pub struct MembershipRpc(pub(in crate::node) Rc<Cluster>);
+impl Cluster {
+    pub fn handle_hello(&self) -> Bytes {
+        let state = self.rpc.group.state();
+        let mut response = BytesMut::from(&rpc::ok()[..]);
+        response.put_u64_le(self.local.id);
+        response.put_u8((!state.members.is_empty()).into());
+        response.put_u64_le(self.cluster_id.announced());
+        response.put_u16_le(version::supported());
+        response.put_u8(self.local.is_witness.into());
+        response.put_slice(self.local.zone.as_bytes());
+        response.freeze()
+    }
 
-impl PeerHandler for MembershipRpc {
-    fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
-        let cluster = self.0.clone();
-        match request.first() {
-            Some(&HELLO) => {
-                let state = cluster.rpc.group.state();
-                let mut response = BytesMut::from(&rpc::ok()[..]);
-                response.put_u64_le(cluster.local.id);
-                response.put_u8((!state.members.is_empty()).into());
-                response.put_u64_le(cluster.cluster_id.announced());
-                response.put_u16_le(version::supported());
-                response.put_u8(cluster.local.is_witness.into());
-                response.put_slice(cluster.local.zone.as_bytes());
-                Box::pin(async move { Ok(response.freeze()) })
-            }
-            Some(&LOG_END) => {
-                if request.get(1) == Some(&1) {
-                    cluster.record_peer_withholds();
-                }
-                let mut response = BytesMut::from(&rpc::ok()[..]);
-                if let Some(end) = cluster.rpc.group.log_end() {
-                    response.put_u64_le(end.term);
-                    response.put_u64_le(end.leader);
-                    response.put_u64_le(end.index);
-                }
-                response.put_u8(cluster.rpc.group.withholds_vote().into());
-                Box::pin(async move { Ok(response.freeze()) })
-            }
-            Some(&IS_MEMBER) => {
-                let response = cluster.handle_is_member(&request);
-                Box::pin(async move { Ok(response) })
-            }
-            Some(&ADMIT | &ADMIT_LEARNER) => Box::pin(async move {
-                Ok(match decode_join_request(&request) {
-                    Some((node, is_new, options)) => cluster.admit(node, is_new, options).await,
-                    None => rpc::error("truncated request"),
-                })
-            }),
-            Some(&PROMISE) => Box::pin(async move {
-                let candidate_id = request.get(1..9).and_then(|id| id.try_into().ok());
-                Ok(match candidate_id.map(u64::from_le_bytes) {
-                    Some(candidate_id) => cluster.promise(candidate_id).await,
-                    None => rpc::error("truncated request"),
-                })
-            }),
-            Some(&CHANGE) => Box::pin(async move {
-                let args = String::from_utf8_lossy(&request[1..]).into_owned();
-                if !cluster.rpc.group.is_leader() {
-                    return Ok(rpc::not_leader(None));
-                }
-                Ok(match cluster.try_change(&args).await {
-                    Ok(()) => rpc::ok(),
-                    Err(ChangeFailure::Retryable) => rpc::not_leader(None),
-                    Err(ChangeFailure::Refused(error)) => rpc::error(&error.0),
-                })
-            }),
-            kind => {
-                let response = match cluster
-                    .partitioner()
-                    .filter(|_| matches!(kind, Some(80..=89)))
-                {
-                    Some(partitioner) => partitioner.call(request),
-                    None => cluster.rpc.serve(from, &request),
-                };
-                Box::pin(async move { Ok(response.await) })
-            }
+    pub fn handle_log_end(&self, request: &[u8]) -> Bytes {
+        if request.get(1) == Some(&1) {
+            self.record_peer_withholds();
+        }
+        let mut response = BytesMut::from(&rpc::ok()[..]);
+        if let Some(end) = self.rpc.group.log_end() {
+            response.put_u64_le(end.term);
+            response.put_u64_le(end.leader);
+            response.put_u64_le(end.index);
+        }
+        response.put_u8(self.rpc.group.withholds_vote().into());
+        response.freeze()
+    }
+
+    pub async fn handle_admit(self: Rc<Self>, request: Bytes) -> Bytes {
+        match decode_join_request(&request) {
+            Some((node, is_new, options)) => self.admit(node, is_new, options).await,
+            None => rpc::error("truncated request"),
+        }
+    }
+
+    pub async fn handle_promise(self: Rc<Self>, request: Bytes) -> Bytes {
+        let candidate_id = request.get(1..9).and_then(|id| id.try_into().ok());
+        match candidate_id.map(u64::from_le_bytes) {
+            Some(candidate_id) => self.promise(candidate_id).await,
+            None => rpc::error("truncated request"),
+        }
+    }
+
+    pub async fn handle_change(self: Rc<Self>, payload: Bytes) -> Bytes {
+        if !self.rpc.group.is_leader() {
+            return rpc::not_leader(None);
+        }
+        match self.try_change(&String::from_utf8_lossy(&payload)).await {
+            Ok(()) => rpc::ok(),
+            Err(ChangeFailure::Retryable) => rpc::not_leader(None),
+            Err(ChangeFailure::Refused(error)) => rpc::error(&error.0),
         }
     }
 }

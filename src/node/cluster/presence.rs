@@ -10,14 +10,12 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::limits::PRESENCE_TIMEOUT_MS;
-use crate::raft::MemberState;
+use crate::raft::{MemberState, PeerCall};
 use crate::rt::net;
 
 use super::rpc;
 use super::rpc::{Rpc, parse_ok};
 use super::view::ClusterView;
-
-pub const PRESENCE: u8 = 12;
 
 impl Rpc {
     /// Whether a member is connected and responsive. A process exit shows at once; a machine or network failure after
@@ -33,7 +31,7 @@ impl Rpc {
             return;
         };
         let (leader, address) = (leader.id, leader.address.clone());
-        let request = Bytes::from_static(&[PRESENCE]);
+        let request = Bytes::from_static(&[PeerCall::Presence as u8]);
         let call = self.transport.call(&address, request);
         let timeout = Duration::from_millis(PRESENCE_TIMEOUT_MS);
         let Some(Ok(response)) = net::with_timeout(timeout, call).await else {
@@ -49,7 +47,7 @@ impl Rpc {
         }
     }
 
-    pub(super) fn handle_presence(&self) -> Bytes {
+    pub fn handle_presence(&self) -> Bytes {
         if !self.group.status().leads {
             return rpc::not_leader(None);
         }

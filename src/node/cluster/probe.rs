@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::base::address::NodeAddress;
-use crate::raft::{CallError, Member, Transport};
+use crate::raft::{CallError, Member, PeerCall, Transport};
 use crate::rt::{self, net};
 
-use super::membership_rpc::{HELLO, LOG_END};
 pub use super::membership_rpc::{HelloResponse, LogEnd};
 use super::{membership_rpc, rpc};
 
@@ -48,7 +47,7 @@ async fn query_log_end(
             "a different node, started without data, has this address".to_string(),
         ));
     }
-    let end = transport.call(address, Bytes::from_static(&[LOG_END]));
+    let end = transport.call(address, Bytes::from_static(&[PeerCall::LogEnd as u8]));
     let end = end.await?;
     let end = rpc::parse_ok(&end).and_then(membership_rpc::decode_log_end);
     end.map(Ok).ok_or_else(invalid_response)
@@ -63,7 +62,7 @@ pub async fn hello(
     address: &NodeAddress,
 ) -> Result<HelloResponse, CallError> {
     let response = transport
-        .call(address, Bytes::from_static(&[HELLO]))
+        .call(address, Bytes::from_static(&[PeerCall::Hello as u8]))
         .await?;
     membership_rpc::decode_hello(&response).ok_or_else(invalid_response)
 }

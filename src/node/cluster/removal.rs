@@ -11,13 +11,11 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::raft::Role;
+use crate::raft::{PeerCall, Role};
 use crate::rt;
 
 use super::membership::Cluster;
 use super::rpc;
-
-pub const IS_MEMBER: u8 = 23;
 
 /// How often a node checks that it has a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
@@ -54,7 +52,7 @@ impl Cluster {
     /// Asks the members whether this node still belongs to the cluster. Returns a log message if it does not.
     async fn removal_reason(&self) -> Option<String> {
         let mut request = BytesMut::new();
-        request.put_u8(IS_MEMBER);
+        request.put_u8(PeerCall::IsMember as u8);
         request.put_u64_le(self.local.id);
         request.put_u64_le(self.cluster_id.known());
         let request = request.freeze();
@@ -115,7 +113,7 @@ impl Cluster {
         ))
     }
 
-    pub(super) fn handle_is_member(&self, request: &[u8]) -> Bytes {
+    pub fn handle_is_member(&self, request: &[u8]) -> Bytes {
         let mut numbers = request.get(1..).unwrap_or_default();
         let (Ok(node), Ok(cluster)) = (numbers.try_get_u64_le(), numbers.try_get_u64_le()) else {
             return rpc::error("cannot parse the membership query");

@@ -1,19 +1,13 @@
-//! RPCs between nodes besides Raft's own: forwarded batches, read indexes.
+//! RPCs between nodes besides Raft's own: forwarded batches, read indexes. [`PeerCall`] lists all calls.
 //!
 //! | first byte of the request | payload | response |
 //! |---|---|---|
 //! | 1 forward | term u64, 1 to sync or 3 to sync on every voter, batches laid out as an entry | 0 done |
 //! | 2 read index | the caller's leader: term u64, leader u64, if it knows one; then 1 for the time. Older versions omit either. | 0, index u64, the leader's Unix ms u64 if asked for |
-//! | 3 to 5, 9 | membership, see `membership_rpc` | |
 //! | 6 digests | version u8, last agreed index u64, the alarm if there is one | 0, version u8, samples: index u64, slice u64, digest |
 //! | 7 acks | ms to hold the response u16, targets: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
 //! | 8 sync | index u64 | 0: applied that far, and on disk |
-//! | 10, 11, 14, 15 | pub/sub, see `pubsub::relay` | |
-//! | 12 | see `presence` | |
-//! | 13 | see `access_reports` | |
 //! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
-//! | 23 | see `removal` | |
-//! | 72 | see `eventual::sync` | |
 //! | 24 proxy | client requests proxied by a degraded node, see `order::proxy` | 0, the replies |
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
@@ -38,8 +32,8 @@ use crate::base::clock;
 use crate::base::error::Unavailable;
 use crate::base::limits::SCRIPT_BUSY_MS;
 use crate::command::lua;
-use crate::features::eventual::{EVENTUAL, Exchange};
-use crate::features::pubsub::{AFTER_SCRIPT, CHANNEL_COUNTS, GAP, PUBLISHED, Relay};
+use crate::features::eventual::Exchange;
+use crate::features::pubsub::Relay;
 use crate::node::order::entry;
 use crate::node::order::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};
 use crate::node::order::proxy::{ProxyCall, ProxyOutcome};
@@ -47,21 +41,12 @@ use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
 use crate::raft::response::{ERROR, OK};
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
-use crate::raft::{CallError, CurrentVote, Group, Member, MemberState, Transport};
+use crate::raft::{CallError, CurrentVote, Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::{self, net};
 
-use super::access_reports::{ACCESS_REPORT, AccessReports};
+use super::access_reports::AccessReports;
 use super::acks::Acks;
 use super::digests::{self, Digests, PeerDigests};
-use super::presence::PRESENCE;
-
-const PROXY: u8 = 24;
-const FORWARD: u8 = 1;
-const READ_INDEX: u8 = 2;
-const DIGESTS: u8 = 6;
-const BUSY: u8 = 16;
-pub const ACKS: u8 = 7;
-pub const SYNC_UP_TO: u8 = 8;
 
 const NOT_LEADER: u8 = 1;
 const UNKNOWN: u8 = 2;
@@ -136,7 +121,8 @@ impl Rpc {
         };
         let (rpc, call) = (
             self.clone(),
-            self.transport.call(&leader, vec![BUSY].into()),
+            self.transport
+                .call(&leader, vec![PeerCall::Busy as u8].into()),
         );
         rt::spawn(async move {
             if call.await.is_ok_and(|response| response[..] == [OK, 1]) {
@@ -151,7 +137,7 @@ impl Rpc {
             return ForwardOutcome::Refused;
         };
         let mut request = BytesMut::with_capacity(FORWARD_HEADER_BYTES + forward.batches.len());
-        request.put_u8(FORWARD);
+        request.put_u8(PeerCall::Forward as u8);
         request.put_u64_le(forward.term);
         let all = if forward.all { ALL } else { 0 };
         request.put_u8(u8::from(forward.sync) | all);
@@ -180,7 +166,7 @@ impl Rpc {
             return ProxyOutcome::Refused;
         };
         let mut request = BytesMut::with_capacity(1 + call.request.len());
-        request.put_u8(PROXY);
+        request.put_u8(PeerCall::Proxy as u8);
         request.put_slice(&call.request);
         match self.transport.call(&leader, request.freeze()).await {
             Ok(response) => match response.first() {
@@ -194,7 +180,7 @@ impl Rpc {
     }
 
     /// Executes client requests that another node proxies.
-    fn handle_proxy(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
+    pub fn handle_proxy(&self, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
         if !self.group.status().leads {
             return ready_response(not_leader(None));
         }
@@ -231,7 +217,7 @@ impl Rpc {
             return self.leader_read_index(None).await.ok();
         }
         let leader = self.group.address_of(raft_status.leader?)?;
-        let mut request = BytesMut::from(&[READ_INDEX][..]);
+        let mut request = BytesMut::from(&[PeerCall::ReadIndex as u8][..]);
         if let Some(vote) = self.group.current_vote() {
             request.put_u64_le(vote.term);
             request.put_u64_le(vote.leader);
@@ -263,7 +249,7 @@ impl Rpc {
         }
     }
 
-    async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
+    pub async fn handle_read_index(self: Rc<Self>, from: u64, request: Bytes) -> Bytes {
         let caller_vote = decode_vote(&request[1..]).map(|caller_vote| (from, caller_vote));
         let index = self.leader_read_index(caller_vote).await.ok();
         // A node that has left in a split, and may not know yet, would take the index for one of its new group's log.
@@ -293,7 +279,7 @@ impl Rpc {
 
     /// Asks the other members for their digests and compares them with this node's.
     pub async fn compare_digests(self: Rc<Self>) {
-        let request = self.digests.request(DIGESTS);
+        let request = self.digests.request();
         let state = self.group.state();
         let name = |member: &Member| format!("node {} ({})", member.id, member.address);
         let reachable = state.members.iter().filter(|one| one.is_reachable);
@@ -322,50 +308,21 @@ impl Rpc {
 
     /// Fetches all digest samples that a node retains.
     pub async fn digests_of(&self, node: &NodeAddress) -> Option<Vec<digests::DigestSample>> {
-        let call = self.transport.call(node, digests::request_for_all(DIGESTS));
+        let call = self.transport.call(node, digests::request_for_all());
         let response = net::with_timeout(DIGEST_TIMEOUT, call).await?.ok()?;
         digests::decode_samples(parse_ok(&response)?)
     }
 
-    /// Serves an RPC from another node. Forwarded batches are submitted before this returns, which keeps them in
-    /// arrival order.
-    pub fn serve(self: &Rc<Self>, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
-        match request.first() {
-            Some(&FORWARD) => self.handle_forward(from, request),
-            Some(&READ_INDEX) => Box::pin(self.clone().handle_read_index(from, request.clone())),
-            Some(&PROXY) => self.handle_proxy(request.slice(1..)),
-            Some(&BUSY) => ready_response(vec![OK, lua::is_busy().into()].into()),
-            Some(&DIGESTS) => {
-                let mut response = BytesMut::from(&[OK][..]);
-                let result = self.digests.respond(&request[1..], &mut response);
-                ready_response(match result {
-                    Some(()) => response.freeze(),
-                    None => error("unsupported digest version"),
-                })
-            }
-            Some(&ACKS) => Box::pin(self.acks.clone().handle_query(request.clone())),
-            Some(&SYNC_UP_TO) => Box::pin(self.acks.clone().sync_up_to(request.clone())),
-            Some(&PUBLISHED) => self.relay.handle_published(request.slice(1..)),
-            Some(&CHANNEL_COUNTS) => {
-                let response = self.relay.handle_query(&request[1..]);
-                response.unwrap_or_else(|| ready_response(error("truncated request")))
-            }
-            Some(&GAP) => {
-                let response = self.relay.handle_gap(&request[1..]);
-                ready_response(response.unwrap_or_else(|| error("truncated request")))
-            }
-            Some(&AFTER_SCRIPT) => {
-                let response = self.relay.after_script(&request[1..]);
-                response.unwrap_or_else(|| ready_response(error("truncated request")))
-            }
-            Some(&EVENTUAL) => self.eventual.clone().serve(from, request.slice(1..)),
-            Some(&PRESENCE) => ready_response(self.handle_presence()),
-            Some(&ACCESS_REPORT) => ready_response(self.handle_access_report(request.slice(1..))),
-            _ => ready_response(error("request type not supported by this version")),
+    pub fn handle_digests(&self, payload: &[u8]) -> Bytes {
+        let mut response = BytesMut::from(&[OK][..]);
+        match self.digests.respond(payload, &mut response) {
+            Some(()) => response.freeze(),
+            None => error("unsupported digest version"),
         }
     }
 
-    fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+    /// Submits forwarded batches before it returns, which keeps them in arrival order.
+    pub fn handle_forward(&self, from: u64, request: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let head = request.get(1..FORWARD_HEADER_BYTES);
         let term = head.and_then(|head| head.first_chunk::<8>());
         let (Some(head), Some(term)) = (head, term) else {
@@ -409,6 +366,11 @@ impl Rpc {
     }
 }
 
+/// Reports whether a long script runs on this node.
+pub fn handle_busy() -> Bytes {
+    vec![OK, lua::is_busy().into()].into()
+}
+
 /// Decodes the caller's current vote: its term and leader.
 fn decode_vote(bytes: &[u8]) -> Option<CurrentVote> {
     let (term, leader) = bytes.split_first_chunk::<8>()?;
@@ -432,6 +394,6 @@ pub fn redirect_target(response: &[u8]) -> Option<NodeAddress> {
     std::str::from_utf8(address).ok()?.parse().ok()
 }
 
-fn ready_response(response: Bytes) -> LocalBoxFuture<'static, Bytes> {
+pub fn ready_response(response: Bytes) -> LocalBoxFuture<'static, Bytes> {
     Box::pin(async move { response })
 }

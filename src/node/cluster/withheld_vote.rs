@@ -14,13 +14,13 @@ use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::error::Fatal;
 use crate::base::limits::WITHHELD_VOTE_VALID_MS;
-use crate::raft::{Member, Role};
+use crate::raft::{Member, PeerCall, Role};
 use crate::rt;
 use crate::storage::log::Position;
 use crate::storage::log::meta::Meta;
 
 use super::membership::{Cluster, RETRY_INTERVAL};
-use super::membership_rpc::{self, LOG_END};
+use super::membership_rpc;
 use super::rpc;
 
 /// Key in the meta store: one byte, 1 if this node has to catch up before it votes.
@@ -117,7 +117,10 @@ impl Cluster {
     /// The end of another member's log; `None` if it does not answer.
     pub(super) async fn log_end_of(&self, member: &Member) -> Option<Option<Position>> {
         let address = member.address.parse().ok()?;
-        let request = vec![LOG_END, self.rpc.group.withholds_vote().into()];
+        let request = vec![
+            PeerCall::LogEnd as u8,
+            self.rpc.group.withholds_vote().into(),
+        ];
         let response = self.rpc.transport.call(&address, request.into()).await;
         Some(membership_rpc::decode_log_end(rpc::parse_ok(&response.ok()?)?)?.position)
     }

@@ -9,6 +9,7 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use crate::base::address::NodeAddress;
+use crate::raft::PeerCall;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GossipCaller {
@@ -28,7 +29,9 @@ impl GossipCaller {
 
     /// Decodes the caller from a complete request for reports.
     pub fn from_request(request: &[u8]) -> Option<GossipCaller> {
-        let mut rest = request.strip_prefix(&[super::GROUPS])?.get(9..)?;
+        let mut rest = request
+            .strip_prefix(&[PeerCall::GroupReports as u8])?
+            .get(9..)?;
         Some(GossipCaller {
             group: rest.try_get_u16_le().ok()?,
             epoch: rest.try_get_u32_le().ok()?,

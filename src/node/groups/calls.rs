@@ -11,13 +11,13 @@ use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
 use crate::node::order::proxy::decode_replies;
-use crate::raft::CallError;
+use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::Forward;
 
+use super::Groups;
 use super::forwarder::{Call, Forwarded, Outcome};
 use super::serve::{RAN, REFUSED};
-use super::{ACKS, Groups, RUN};
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send`] sends them.
@@ -89,7 +89,7 @@ impl Groups {
             is_shared,
             request: commands,
         } = call;
-        let mut request = self.request(RUN);
+        let mut request = self.request(PeerCall::GroupRun);
         request.put_u16_le(group);
         request.put_u8(is_shared.into());
         request.put_slice(&commands.to_bytes());
@@ -136,7 +136,7 @@ impl Groups {
     ) -> usize {
         let query = async |(group, index): &(u16, u64)| -> Option<usize> {
             let (_, leader) = self.leader_of(*group)?;
-            let mut request = self.request(ACKS);
+            let mut request = self.request(PeerCall::GroupAcks);
             request.put_u16_le(*group);
             request.put_u64_le(*index);
             request.put_slice(&[wait.replicas, wait.on_disk.into()]);

@@ -16,12 +16,12 @@ use crate::command::handover::{ABORT, GIVE, OWN};
 use crate::command::mutation;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
-use crate::raft::{ChangeError, Destination, MemberState};
+use crate::raft::{ChangeError, Destination, MemberState, PeerCall};
 use crate::rt::{self, net};
 
 use super::fence::START_EMPTY;
 use super::split::{invalid, try_again};
-use super::{DECIDE, Groups, ok_response};
+use super::{Groups, ok_response};
 
 const GIVEN: u8 = 1;
 const ABORTED: u8 = 2;
@@ -101,7 +101,7 @@ impl Groups {
         is_ready: bool,
     ) -> Option<Decision> {
         let query = async |to| {
-            let mut request = self.request(DECIDE);
+            let mut request = self.request(PeerCall::DecideSplit);
             request.put_u16_le(parent);
             request.put_u16_le(handover.group);
             request.put_u32_le(handover.epoch);
@@ -135,7 +135,7 @@ impl Groups {
     }
 
     /// In the old group: handles the new group's request for its slots.
-    pub(super) async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_decision(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut read = || {
             let (parent, group) = (body.try_get_u16_le().ok()?, body.try_get_u16_le().ok()?);
             let epoch = body.try_get_u32_le().ok()?;

@@ -26,12 +26,12 @@ use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc;
 use crate::node::cluster::topology::{GroupView, Topology};
 use crate::node::cluster::view::{MemberView, address_of};
-use crate::raft::{CallError, MemberState, display_term};
+use crate::raft::{CallError, MemberState, PeerCall, display_term};
 use crate::rt::{self, net};
 use crate::storage::log::meta::Meta;
 
 use super::caller::GossipCaller;
-use super::{GROUPS, Groups, TaskLock, ok_response};
+use super::{Groups, TaskLock, ok_response};
 
 /// Key of the groups' members in the meta store.
 pub const STORED_MAP: &str = "groups";
@@ -244,7 +244,7 @@ impl Groups {
         if known < Some(caller.epoch) {
             rt::spawn(async move {
                 // Omit the caller, or two nodes that do not know each other would query each other endlessly.
-                let mut request = self.request(GROUPS);
+                let mut request = self.request(PeerCall::GroupReports);
                 request.put_u8(true.into());
                 self.receive_reports(self.rpc().transport.call(&caller.address, request.freeze()))
                     .await;
@@ -437,7 +437,7 @@ impl Groups {
     }
 
     fn reports_request(&self, full_map: bool, claimed: Option<u16>) -> Bytes {
-        let mut request = self.request(GROUPS);
+        let mut request = self.request(PeerCall::GroupReports);
         // A node that has not replayed its log sends no epoch, but must still learn of a later one.
         let has_identity = self.has_local_report();
         request.put_u8((full_map || !has_identity || self.gossip.is_first_round_due()).into());

@@ -15,9 +15,10 @@ use crate::command::group_split;
 use crate::command::handover::OUTRANK;
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
+use crate::raft::PeerCall;
 use crate::rt::{self, net};
 
-use super::{DIFFERENCE, Groups, MIRROR, POLL, ok_response};
+use super::{Groups, POLL, ok_response};
 
 impl Groups {
     /// First group: waits until the other groups have its changes so far, or for the timeout. Returns the revision.
@@ -32,7 +33,7 @@ impl Groups {
             if self.leader_of(id).is_none() {
                 self.poll(id, true).await;
             }
-            let mut request = self.request(MIRROR);
+            let mut request = self.request(PeerCall::MirrorCatalog);
             request.put_u64_le(revision);
             self.call_node(&self.leader_of(id)?.1, request)
                 .await
@@ -51,7 +52,7 @@ impl Groups {
         revision
     }
 
-    pub(super) fn serve_difference(&self, inventory: &[u8]) -> Bytes {
+    pub fn serve_difference(&self, inventory: &[u8]) -> Bytes {
         let catalog = self.catalog();
         if self.group().id() != 0 || catalog.slots().start != 0 || self.cluster.local.is_witness {
             return rpc::error("this node does not have the shared catalog");
@@ -62,7 +63,7 @@ impl Groups {
         }
     }
 
-    pub(super) async fn serve_mirror(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_mirror(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let Ok(revision) = body.try_get_u64_le() else {
             return rpc::error("truncated request");
         };
@@ -123,7 +124,7 @@ impl Groups {
         if self.leader_of(0).is_none() {
             self.poll(0, true).await;
         }
-        let mut request = self.request(DIFFERENCE);
+        let mut request = self.request(PeerCall::CatalogDifference);
         request.put_slice(&catalog.inventory().to_bytes());
         let call = self.call_node(&self.leader_of(0)?.1, request);
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)

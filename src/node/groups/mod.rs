@@ -58,7 +58,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::future::{LocalBoxFuture, ready};
+use futures::future::LocalBoxFuture;
 
 use crate::base::address::NodeAddress;
 use crate::base::config::Durability;
@@ -71,7 +71,7 @@ use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::Gate;
 use crate::node::order::proxy::{Request, decode_replies};
-use crate::raft::{CallError, ChangeError, Group};
+use crate::raft::{CallError, ChangeError, Group, PeerCall, PeerHandler, response};
 use crate::rt::{self, net};
 
 use caller::GossipCaller;
@@ -80,16 +80,6 @@ use forwarder::Forwarder;
 use gossip::Gossip;
 pub use gossip::{Routes, STORED_MAP, stored_map};
 use usage::Usage;
-
-const GROUPS: u8 = 80;
-const RUN: u8 = 81;
-const ACKS: u8 = 82;
-const DIFFERENCE: u8 = 83;
-const MIRROR: u8 = 84;
-const OBJECTIONS: u8 = 85;
-const CLEAN_SLOTS: u8 = 86;
-const DECIDE: u8 = 87;
-const SHARED_CATALOG: u8 = 88;
 
 /// How often a task that waits for the shards checks whether the node has stopped.
 const STOP_POLL: Duration = Duration::from_millis(100);
@@ -100,6 +90,8 @@ const POLL: Duration = Duration::from_millis(1);
 /// This node's partitioning state.
 pub struct Groups {
     cluster: Rc<Cluster>,
+    /// Serves the calls that this node addresses to itself.
+    dispatcher: Rc<dyn PeerHandler>,
     /// The Raft core's copy of the catalog.
     catalog: RefCell<Arc<Catalog>>,
     usage: RefCell<Usage>,
@@ -142,10 +134,11 @@ impl Drop for TaskGuard {
 }
 
 impl Groups {
-    pub fn start(cluster: Rc<Cluster>) -> Rc<Groups> {
+    pub fn start(cluster: Rc<Cluster>, dispatcher: Rc<dyn PeerHandler>) -> Rc<Groups> {
         let groups = Rc::new(Groups {
             gossip: Gossip::new(&cluster),
             cluster,
+            dispatcher,
             catalog: RefCell::default(),
             usage: RefCell::default(),
             replicas: Cell::new(0),
@@ -279,7 +272,7 @@ impl Groups {
     }
 
     /// Builds the header of a request of this kind.
-    fn request(&self, kind: u8) -> BytesMut {
+    fn request(&self, kind: PeerCall) -> BytesMut {
         request(kind, self.cluster.cluster_id.known())
     }
 
@@ -292,14 +285,50 @@ impl Groups {
         if *to != self.cluster.address {
             return self.rpc().transport.call(to, request.freeze());
         }
-        let response = self.clone().call(request.freeze());
-        Box::pin(async { Ok(response.await) })
+        let response = self
+            .dispatcher
+            .call(self.cluster.local.id, request.freeze());
+        Box::pin(async { response.await.map_err(CallError::Refused) })
+    }
+
+    /// Checks the cluster id in a request's header. Returns the body after it, or the error response.
+    pub fn check_header(self: &Rc<Self>, request: &Bytes) -> Result<Bytes, Bytes> {
+        let cluster_id = self.cluster.cluster_id.known();
+        if cluster_id != 0 && request.get(1..9) == Some(&cluster_id.to_le_bytes()) {
+            return Ok(request.slice(9..));
+        }
+        if let Some(caller) = GossipCaller::from_request(request)
+            && let Some(claimed) = caller.claimed
+        {
+            self.handle_claim(&caller, claimed);
+        }
+        Err(rpc::error(
+            "belongs to another cluster, or has yet to learn the id of its own",
+        ))
+    }
+
+    pub fn serve_gossip(self: Rc<Self>, request: &[u8], body: &[u8]) -> Bytes {
+        self.serve_reports(
+            body.first() == Some(&1),
+            GossipCaller::from_request(request),
+        )
+    }
+
+    pub fn serve_objections(&self) -> Bytes {
+        ok_response(self.objection().unwrap_or_default().as_bytes())
+    }
+
+    pub fn serve_shared_catalog(&self) -> Bytes {
+        if self.cluster.local.is_witness {
+            return response::unsupported();
+        }
+        ok_response(&self.catalog().shared_copy().to_bytes())
     }
 }
 
 /// Builds the header of a request to a node of cluster `cluster_id`.
-fn request(kind: u8, cluster_id: u64) -> BytesMut {
-    let mut request = BytesMut::from(&[kind][..]);
+fn request(kind: PeerCall, cluster_id: u64) -> BytesMut {
+    let mut request = BytesMut::from(&[kind as u8][..]);
     request.put_u64_le(cluster_id);
     request
 }
@@ -309,39 +338,6 @@ fn ok_response(result: &[u8]) -> Bytes {
 }
 
 impl Partitioner for Groups {
-    fn call(self: Rc<Self>, request: Bytes) -> LocalBoxFuture<'static, Bytes> {
-        let respond = |response: Bytes| Box::pin(ready(response));
-        let cluster_id = self.cluster.cluster_id.known();
-        if cluster_id == 0 || request.get(1..9) != Some(&cluster_id.to_le_bytes()) {
-            if let Some(caller) = GossipCaller::from_request(&request)
-                && let Some(claimed) = caller.claimed
-            {
-                self.handle_claim(&caller, claimed);
-            }
-            return respond(rpc::error(
-                "belongs to another cluster, or has yet to learn the id of its own",
-            ));
-        }
-        let body = request.slice(9..);
-        match request[0] {
-            GROUPS => respond(self.serve_reports(
-                body.first() == Some(&1),
-                GossipCaller::from_request(&request),
-            )),
-            DECIDE => Box::pin(self.serve_decision(body)),
-            SHARED_CATALOG if !self.cluster.local.is_witness => {
-                respond(ok_response(&self.catalog().shared_copy().to_bytes()))
-            }
-            RUN => self.serve(&body),
-            ACKS => Box::pin(self.serve_acks(body)),
-            DIFFERENCE => respond(self.serve_difference(&body)),
-            MIRROR => Box::pin(self.serve_mirror(body)),
-            OBJECTIONS => respond(ok_response(self.objection().unwrap_or_default().as_bytes())),
-            CLEAN_SLOTS => respond(self.serve_clean_slots()),
-            _ => respond(rpc::error("request type not supported by this version")),
-        }
-    }
-
     fn split(
         self: Rc<Self>,
         ids: Vec<u64>,

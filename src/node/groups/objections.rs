@@ -9,12 +9,12 @@ use futures::future::join_all;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SPLIT_WAIT_MS};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, Member, MemberState};
+use crate::raft::{ChangeError, Member, MemberState, PeerCall};
 use crate::rt::{self, net};
 
+use super::Groups;
 use super::split::{POLL_INTERVAL, invalid, try_again};
 use super::usage::Use;
-use super::{Groups, OBJECTIONS};
 
 impl Groups {
     /// Resolves `ids` to the learners that will form the new group.
@@ -124,7 +124,7 @@ impl Groups {
         let address = address_of(member);
         let deadline = Instant::now() + Duration::from_millis(SPLIT_WAIT_MS);
         loop {
-            let call = self.call_node(&address, self.request(OBJECTIONS));
+            let call = self.call_node(&address, self.request(PeerCall::SplitObjections));
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             match response
                 .and_then(Result::ok)

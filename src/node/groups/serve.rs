@@ -30,7 +30,7 @@ const UNKNOWN: u8 = 2;
 
 impl Groups {
     /// The commands are queued before this returns, so calls keep their order.
-    pub(super) fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
+    pub fn serve(self: Rc<Self>, body: &Bytes) -> LocalBoxFuture<'static, Bytes> {
         let head = body.first_chunk::<3>();
         let is_local_group = |head: &&[u8; 3]| head[..2] == self.group().id().to_le_bytes();
         let Some([_, _, is_shared]) = head
@@ -89,7 +89,7 @@ impl Groups {
     }
 
     /// Serves `WAIT` or `WAITAOF` for a write that another node has forwarded.
-    pub(super) async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
+    pub async fn serve_acks(self: Rc<Self>, mut body: Bytes) -> Bytes {
         let mut read = || {
             body.try_get_u16_le()
                 .ok()

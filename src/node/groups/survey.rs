@@ -18,11 +18,11 @@ use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::probe::{HelloResponse, hello};
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::MemberView;
-use crate::raft::{PeerHandler, Transport};
+use crate::raft::{PeerCall, PeerHandler, Transport};
 use crate::rt::{self, net};
 
 use super::caller::GossipCaller;
-use super::{GROUPS, SHARED_CATALOG, request};
+use super::request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -94,7 +94,7 @@ impl Survey {
     async fn query_round(&mut self, transport: &Transport, nodes: &BTreeSet<NodeAddress>) {
         let probe = async |address: &NodeAddress| {
             let identity = hello(transport, address).await.ok()?;
-            let mut query = request(GROUPS, identity.cluster_id);
+            let mut query = request(PeerCall::GroupReports, identity.cluster_id);
             query.put_u8(true.into());
             let response = transport.call(address, query.freeze()).await.ok()?;
             Some((address.clone(), identity, response))
@@ -156,7 +156,7 @@ impl Survey {
             with_leader.max_by_key(|(group, _)| (group.slots.start == 0, group.revision))?;
         let call = transport.call(
             &leader.address,
-            request(SHARED_CATALOG, self.cluster_id?).freeze(),
+            request(PeerCall::SharedCatalog, self.cluster_id?).freeze(),
         );
         let response = net::with_timeout(Duration::from_millis(BATCH_TIMEOUT_MS), call)
             .await?

@@ -16,11 +16,11 @@ use crate::command::group_split::{ALLOW_DROP, DROP, DROPPED};
 use crate::net::resp::owned::Reply;
 use crate::node::cluster::rpc;
 use crate::node::cluster::view::address_of;
-use crate::raft::{ChangeError, MemberState};
+use crate::raft::{ChangeError, MemberState, PeerCall};
 use crate::rt::{self, net};
 
 use super::walk::Walk;
-use super::{CLEAN_SLOTS, Groups, ok_response};
+use super::{Groups, ok_response};
 
 const POLL: Duration = Duration::from_millis(DROP_POLL_MS);
 
@@ -73,7 +73,7 @@ impl Groups {
     async fn is_member_dropping(&self, slots: SlotRange) -> bool {
         let state = self.group().state();
         let is_dropping = async |one: &MemberState| {
-            let (address, request) = (address_of(&one.member), self.request(CLEAN_SLOTS));
+            let (address, request) = (address_of(&one.member), self.request(PeerCall::CleanSlots));
             let call = self.rpc().transport.call(&address, request.freeze());
             let response = net::with_timeout(Duration::from_millis(GOSSIP_TIMEOUT_MS), call).await;
             let response = response.and_then(Result::ok);
@@ -86,7 +86,7 @@ impl Groups {
         join_all(others.map(is_dropping)).await.contains(&true)
     }
 
-    pub(super) fn serve_clean_slots(&self) -> Bytes {
+    pub fn serve_clean_slots(&self) -> Bytes {
         let slots = self.usage.borrow().clean_slots();
         ok_response(&slots.map(encode).unwrap_or_default())
     }

@@ -27,8 +27,9 @@ use crate::node::cluster::digests::Digests;
 use crate::node::cluster::membership::{self, BootstrapMode, Cluster, JoinOptions};
 use crate::node::cluster::rpc::Rpc;
 use crate::node::cluster::withheld_vote;
-use crate::node::groups::{Groups, fence};
+use crate::node::groups::fence;
 use crate::node::order::sequencer::Sequencer;
+use crate::node::peer_dispatch::PeerDispatcher;
 use crate::raft::{
     Admission, Architecture, Group, GroupOptions, Member, PeerCertificates, Transport,
     TransportOptions, VoteStore,
@@ -218,7 +219,7 @@ pub async fn start_raft_on(
         Promise::load(meta.clone())?,
     );
     let digests = Rc::new(Digests::new(layout.shards));
-    let cluster = transport.zip(address).map(|(transport, address)| {
+    let dispatcher = transport.zip(address).map(|(transport, address)| {
         let (relay, eventual) = peer_services(&group, &transport, &address, &parker);
         let rpc = Rc::new(Rpc {
             sequencer: sequencer.clone(),
@@ -249,9 +250,9 @@ pub async fn start_raft_on(
             first_group_version: Cell::new(0),
             bootstrap_guard: BootstrapGuard::default(),
         });
-        cluster.clone().start(mode, withholds_vote);
-        cluster
+        PeerDispatcher::start(cluster, mode, withholds_vote)
     });
+    let cluster = dispatcher.as_deref().map(PeerDispatcher::cluster);
     let raft = Raft {
         health: NodeHealth::start(cluster.as_ref().filter(|_| !is_sole_member(&group))),
         sequencer,
@@ -259,7 +260,7 @@ pub async fn start_raft_on(
         group,
         log,
         state_machine,
-        groups: cluster.clone().map(Groups::start),
+        groups: dispatcher.map(PeerDispatcher::start_groups),
         cluster,
         cluster_id,
         digests,

@@ -39,6 +39,7 @@ mod handshake;
 mod lane;
 mod link;
 mod noise;
+mod peer_call;
 mod receiving;
 mod repeater;
 mod requests;
@@ -62,6 +63,7 @@ pub use architecture::Architecture;
 pub use channel::PeerCertificates;
 pub use connections::PeerConnection;
 pub use counters::TransportCounters;
+pub use peer_call::PeerCall;
 pub use transport::{Transport, TransportOptions};
 
 /// Why a call to another node failed.

@@ -26,6 +26,11 @@ pub fn error(reason: &str) -> Bytes {
     response.freeze()
 }
 
+/// The error response to a call that this node does not serve.
+pub fn unsupported() -> Bytes {
+    error("request type not supported by this version")
+}
+
 /// The reason in an error response.
 pub fn parse_error(response: &[u8]) -> Option<String> {
     let reason = response.strip_prefix(&[ERROR])?;

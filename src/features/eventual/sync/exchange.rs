@@ -14,14 +14,11 @@ use crate::base::limits::{
     EVENTUAL_TOMBSTONES_MAX, EVENTUAL_UNREACHABLE_MS_MAX,
 };
 use crate::features::eventual::{Stamp, SyncRequest};
-use crate::raft::{Group, Transport};
+use crate::raft::{Group, PeerCall, Transport};
 use crate::rt::{self, Parker};
 
 use super::clocks::{Offset, median};
 use super::peer::{Peer, SyncHeader};
-
-/// The first byte of every sync request between nodes.
-pub const EVENTUAL: u8 = 72;
 
 pub(super) const MERGE: u8 = 1;
 pub(super) const COMPARE: u8 = 2;
@@ -187,7 +184,7 @@ impl Exchange {
 
     /// Sends a request to a peer. Returns `None` if it fails or is rejected.
     pub(super) async fn call(&self, peer: &Peer, kind: u8, payload: &[u8]) -> Option<Bytes> {
-        let mut request = vec![EVENTUAL];
+        let mut request = vec![PeerCall::Eventual as u8];
         self.header(kind).put(&mut request);
         request.extend_from_slice(payload);
         let response = self.transport.call_eventual(&peer.address, request.into());

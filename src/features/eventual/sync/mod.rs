@@ -26,7 +26,7 @@ mod clocks;
 mod exchange;
 mod peer;
 
-pub use exchange::{EVENTUAL, Exchange, SyncStatus};
+pub use exchange::{Exchange, SyncStatus};
 
 #[cfg(doc)]
 use crate::features::eventual::{SyncRequest, items};

@@ -1,0 +1,136 @@
+//! Maps each [`PeerCall`] to its handler. Runs on the Raft core.
+//!
+//! Calls are dispatched in arrival order. A handler that depends on that order queues its work before it returns its
+//! future.
+
+use std::cell::OnceCell;
+use std::rc::{Rc, Weak};
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+
+use crate::node::cluster::membership::{BootstrapMode, Cluster};
+use crate::node::cluster::rpc::{self, ready_response as ready};
+use crate::node::groups::Groups;
+use crate::raft::response::{error, unsupported};
+use crate::raft::{PeerCall, PeerHandler};
+
+type Response = LocalBoxFuture<'static, Bytes>;
+
+/// Serves the calls of other nodes.
+pub struct PeerDispatcher {
+    cluster: Rc<Cluster>,
+    /// Weak, because [`Groups`] holds the dispatcher.
+    groups: OnceCell<Weak<Groups>>,
+}
+
+impl PeerDispatcher {
+    /// Starts `cluster` with a new dispatcher as its handler.
+    pub fn start(cluster: Rc<Cluster>, mode: BootstrapMode, withholds_vote: bool) -> Rc<Self> {
+        let dispatcher = Rc::new(PeerDispatcher {
+            cluster: cluster.clone(),
+            groups: OnceCell::new(),
+        });
+        cluster.start(dispatcher.clone(), mode, withholds_vote);
+        dispatcher
+    }
+
+    pub fn cluster(&self) -> Rc<Cluster> {
+        self.cluster.clone()
+    }
+
+    /// Starts partitioning. Its calls are unsupported before this, and after the result is dropped.
+    pub fn start_groups(self: Rc<Self>) -> Rc<Groups> {
+        let groups = Groups::start(self.cluster.clone(), self.clone());
+        self.groups.get_or_init(|| Rc::downgrade(&groups));
+        groups
+    }
+
+    fn dispatch(&self, from: u64, request: Bytes) -> Response {
+        let Some(call) = PeerCall::from_request(&request) else {
+            return ready(unsupported());
+        };
+        let (cluster, rpc) = (&self.cluster, &self.cluster.rpc);
+        match call {
+            PeerCall::Forward => rpc.handle_forward(from, &request),
+            PeerCall::ReadIndex => Box::pin(rpc.clone().handle_read_index(from, request)),
+            PeerCall::Digests => ready(rpc.handle_digests(&request[1..])),
+            PeerCall::Acks => Box::pin(rpc.acks.clone().handle_query(request)),
+            PeerCall::SyncUpTo => Box::pin(rpc.acks.clone().sync_up_to(request)),
+            PeerCall::Busy => ready(rpc::handle_busy()),
+            PeerCall::Proxy => rpc.handle_proxy(request.slice(1..)),
+
+            PeerCall::Hello => ready(cluster.handle_hello()),
+            PeerCall::Admit | PeerCall::AdmitLearner => {
+                Box::pin(cluster.clone().handle_admit(request))
+            }
+            PeerCall::ChangeMembership => {
+                Box::pin(cluster.clone().handle_change(request.slice(1..)))
+            }
+            PeerCall::LogEnd => ready(cluster.handle_log_end(&request)),
+            PeerCall::Presence => ready(rpc.handle_presence()),
+            PeerCall::AccessReport => ready(rpc.handle_access_report(request.slice(1..))),
+            PeerCall::IsMember => ready(cluster.handle_is_member(&request)),
+            PeerCall::Promise => Box::pin(cluster.clone().handle_promise(request)),
+
+            PeerCall::Published => rpc.relay.handle_published(request.slice(1..)),
+            PeerCall::ChannelCounts => or_truncated(rpc.relay.handle_query(&request[1..])),
+            PeerCall::Gap => or_truncated(rpc.relay.handle_gap(&request[1..]).map(ready)),
+            PeerCall::AfterScript => or_truncated(rpc.relay.after_script(&request[1..])),
+            PeerCall::Eventual => rpc.eventual.clone().serve(from, request.slice(1..)),
+
+            PeerCall::GroupReports => self.with_groups(&request, |groups, body| {
+                ready(groups.serve_gossip(&request, &body))
+            }),
+            PeerCall::GroupRun => self.with_groups(&request, |groups, body| groups.serve(&body)),
+            PeerCall::GroupAcks => {
+                self.with_groups(&request, |groups, body| Box::pin(groups.serve_acks(body)))
+            }
+            PeerCall::CatalogDifference => self.with_groups(&request, |groups, body| {
+                ready(groups.serve_difference(&body))
+            }),
+            PeerCall::MirrorCatalog => {
+                self.with_groups(&request, |groups, body| Box::pin(groups.serve_mirror(body)))
+            }
+            PeerCall::SplitObjections => {
+                self.with_groups(&request, |groups, _| ready(groups.serve_objections()))
+            }
+            PeerCall::CleanSlots => {
+                self.with_groups(&request, |groups, _| ready(groups.serve_clean_slots()))
+            }
+            PeerCall::DecideSplit => self.with_groups(&request, |groups, body| {
+                Box::pin(groups.serve_decision(body))
+            }),
+            PeerCall::SharedCatalog => {
+                self.with_groups(&request, |groups, _| ready(groups.serve_shared_catalog()))
+            }
+            PeerCall::GroupReserved => self.with_groups(&request, |_, _| ready(unsupported())),
+        }
+    }
+
+    /// Checks the header of a partitioning call, and passes the body to `handler`.
+    fn with_groups(
+        &self,
+        request: &Bytes,
+        handler: impl FnOnce(Rc<Groups>, Bytes) -> Response,
+    ) -> Response {
+        let Some(groups) = self.groups.get().and_then(Weak::upgrade) else {
+            return ready(unsupported());
+        };
+        match groups.check_header(request) {
+            Ok(body) => handler(groups, body),
+            Err(response) => ready(response),
+        }
+    }
+}
+
+impl PeerHandler for PeerDispatcher {
+    fn call(&self, from: u64, request: Bytes) -> LocalBoxFuture<'static, Result<Bytes, String>> {
+        let response = self.dispatch(from, request);
+        Box::pin(async move { Ok(response.await) })
+    }
+}
+
+fn or_truncated(response: Option<Response>) -> Response {
+    response.unwrap_or_else(|| ready(error("truncated request")))
+}

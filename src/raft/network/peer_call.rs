@@ -1,0 +1,156 @@
+//! The opcodes of the calls that nodes exchange in addition to Raft's. `node/peer_dispatch.rs` maps them to handlers.
+//!
+//! Nodes of different releases call each other, so an opcode is never changed or reused. A node responds to an unknown
+//! opcode with [`unsupported`](super::response::unsupported).
+
+/// Defines the enum and its decoder from one list, so that the decoder cannot miss a variant.
+macro_rules! peer_calls {
+    ($($(#[$doc:meta])* $name:ident = $opcode:literal,)*) => {
+        /// The kind of a call between nodes: the first byte of its request.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum PeerCall {
+            $($(#[$doc])* $name = $opcode,)*
+        }
+
+        impl PeerCall {
+            /// Decodes a request's first byte. Returns `None` if the request is empty or the opcode is unknown.
+            pub fn from_request(request: &[u8]) -> Option<PeerCall> {
+                match *request.first()? {
+                    $($opcode => Some(PeerCall::$name),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+// Each section names the module that documents its payloads.
+peer_calls! {
+    // node/cluster/rpc.rs
+    /// Proposes a follower's batches on the leader.
+    Forward = 1,
+    /// Asks the leader for a read index.
+    ReadIndex = 2,
+    /// Fetches a node's digest samples.
+    Digests = 6,
+    /// Asks the leader how far each member has replicated.
+    Acks = 7,
+    /// Makes a node sync its log up to an index.
+    SyncUpTo = 8,
+    /// Asks whether a node runs a long script.
+    Busy = 16,
+    /// Runs a degraded node's client requests on the leader.
+    Proxy = 24,
+
+    // node/cluster/membership_rpc.rs
+    /// Asks for a node's identity.
+    Hello = 3,
+    /// Asks the leader to add the caller as a member.
+    Admit = 4,
+    /// Runs a `RAFT` subcommand on the leader.
+    ChangeMembership = 5,
+    /// Asks for the position of a node's last entry.
+    LogEnd = 9,
+    /// Asks the leader to add the caller as a learner.
+    AdmitLearner = 17,
+
+    // node/cluster/presence.rs
+    /// Asks the leader which members it reaches.
+    Presence = 12,
+
+    // node/cluster/access_reports.rs
+    /// Reports a follower's key accesses to the leader.
+    AccessReport = 13,
+
+    // node/cluster/removal.rs
+    /// Asks whether the caller is still a member.
+    IsMember = 23,
+
+    // node/cluster/bootstrap.rs
+    /// Asks for a node's promise to a bootstrap candidate.
+    Promise = 42,
+
+    // features/pubsub/relay.rs
+    /// Delivers pub/sub messages.
+    Published = 10,
+    /// Asks for a node's subscriber counts.
+    ChannelCounts = 11,
+    /// Announces that pub/sub messages were dropped.
+    Gap = 14,
+    /// Orders the next pub/sub messages after those of a script.
+    AfterScript = 15,
+
+    // features/eventual/sync/
+    /// Synchronizes the eventual databases.
+    Eventual = 72,
+
+    // node/groups/mod.rs
+    /// Asks for reports on the groups.
+    GroupReports = 80,
+    /// Runs the commands of another group's clients.
+    GroupRun = 81,
+    /// Waits for the replicas of a write that another group forwarded.
+    GroupAcks = 82,
+    /// Asks for the change that updates a copy of the shared catalog.
+    CatalogDifference = 83,
+    /// Makes a group apply a revision of the shared catalog.
+    MirrorCatalog = 84,
+    /// Asks why a split needs `FORCE`.
+    SplitObjections = 85,
+    /// Asks for a node's slots, once it has no keys outside them.
+    CleanSlots = 86,
+    /// Asks the old group for its decision on a split.
+    DecideSplit = 87,
+    /// Fetches a node's copy of the shared catalog.
+    SharedCatalog = 88,
+    /// Never sent. It is refused after the check of the cluster id.
+    GroupReserved = 89,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opcodes_keep_their_released_values() {
+        let released = [
+            (1, PeerCall::Forward),
+            (2, PeerCall::ReadIndex),
+            (3, PeerCall::Hello),
+            (4, PeerCall::Admit),
+            (5, PeerCall::ChangeMembership),
+            (6, PeerCall::Digests),
+            (7, PeerCall::Acks),
+            (8, PeerCall::SyncUpTo),
+            (9, PeerCall::LogEnd),
+            (10, PeerCall::Published),
+            (11, PeerCall::ChannelCounts),
+            (12, PeerCall::Presence),
+            (13, PeerCall::AccessReport),
+            (14, PeerCall::Gap),
+            (15, PeerCall::AfterScript),
+            (16, PeerCall::Busy),
+            (17, PeerCall::AdmitLearner),
+            (23, PeerCall::IsMember),
+            (24, PeerCall::Proxy),
+            (42, PeerCall::Promise),
+            (72, PeerCall::Eventual),
+            (80, PeerCall::GroupReports),
+            (81, PeerCall::GroupRun),
+            (82, PeerCall::GroupAcks),
+            (83, PeerCall::CatalogDifference),
+            (84, PeerCall::MirrorCatalog),
+            (85, PeerCall::SplitObjections),
+            (86, PeerCall::CleanSlots),
+            (87, PeerCall::DecideSplit),
+            (88, PeerCall::SharedCatalog),
+            (89, PeerCall::GroupReserved),
+        ];
+        let decode = |opcode| Some((opcode, PeerCall::from_request(&[opcode])?));
+        let decoded: Vec<_> = (0..=u8::MAX).filter_map(decode).collect();
+        assert_eq!(decoded, released);
+        assert!(released.iter().all(|(opcode, call)| *call as u8 == *opcode));
+        assert_eq!(PeerCall::from_request(&[]), None);
+    }
+}
