@@ -8,7 +8,7 @@
 //! | 7 acks | ms to hold the response u16, targets: index u64, count u8 or 255 for all voters | 0, synced index u64, members: 1 voter + 2 has any u8, last index u64 |
 //! | 8 sync | index u64 | 0: applied that far, and on disk |
 //! | 16 busy | | 0, then 1 if a long script runs here, else 0 |
-//! | 24 proxy | client requests proxied by a degraded node, see `order::proxy` | 0, the replies |
+//! | 24 proxy | client requests proxied by a degraded node, see `order::remote` | 0, the replies |
 //!
 //! All numbers are little-endian. A response's first byte is 0, or an error:
 //!
@@ -30,26 +30,25 @@ use futures::future::LocalBoxFuture;
 use crate::base::address::NodeAddress;
 use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::base::limits::SCRIPT_BUSY_MS;
 use crate::command::lua;
 use crate::features::eventual::Exchange;
 use crate::features::pubsub::Relay;
 use crate::node::order::entry;
-use crate::node::order::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};
-use crate::node::order::proxy::{ProxyCall, ProxyOutcome};
+use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
+use crate::node::order::proxy::ProxyCall;
+use crate::node::order::remote::{Executed, Outcome, REFUSED, UNKNOWN};
 use crate::node::order::sequencer::Sequencer;
 use crate::node::raft_status::RaftRole;
-use crate::raft::response::{ERROR, OK};
+use crate::raft::response::OK;
 pub use crate::raft::response::{error, ok, parse_error, parse_ok};
-use crate::raft::{CallError, CurrentVote, Group, Member, MemberState, PeerCall, Transport};
+use crate::raft::{CurrentVote, Group, Member, MemberState, PeerCall, Transport};
 use crate::rt::{self, net};
 
 use super::access_reports::AccessReports;
 use super::acks::Acks;
 use super::digests::{self, Digests, PeerDigests};
 
-const NOT_LEADER: u8 = 1;
-const UNKNOWN: u8 = 2;
+const NOT_LEADER: u8 = REFUSED;
 const NO_REPLICAS: u8 = 4;
 
 /// Flags of a forward request: sync the batches to disk; require that of every voter.
@@ -87,7 +86,7 @@ impl Rpc {
             rt::spawn(async move {
                 let call = forward.call;
                 let result = rpc.forward(forward).await;
-                rpc.sequencer.on_forward_done(call, &result);
+                rpc.sequencer.on_forward_done(call, result);
             });
         }
         if let Some(call) = self.sequencer.take_proxy_call() {
@@ -111,11 +110,7 @@ impl Rpc {
 
     /// Checks whether requests are late because the leader runs a long script. Called about ten times a second.
     pub fn poll_leader_busy(self: &Rc<Self>) {
-        let leader = self
-            .sequencer
-            .state
-            .borrow_mut()
-            .leader_to_poll(clock::monotonic_ms());
+        let leader = self.sequencer.leader_to_poll();
         let Some(leader) = leader.and_then(|leader| self.group.address_of(leader)) else {
             return;
         };
@@ -126,56 +121,60 @@ impl Rpc {
         );
         rt::spawn(async move {
             if call.await.is_ok_and(|response| response[..] == [OK, 1]) {
-                let mut state = rpc.sequencer.state.borrow_mut();
-                state.leader_busy_until_ms = clock::monotonic_ms() + SCRIPT_BUSY_MS;
+                rpc.sequencer.on_leader_busy();
             }
         });
     }
 
-    async fn forward(&self, forward: ForwardCall) -> ForwardOutcome {
-        let Some(leader) = self.group.address_of(forward.leader) else {
-            return ForwardOutcome::Refused;
+    async fn forward(&self, forward: ForwardCall) -> Outcome<ForwardReply> {
+        let encode = |out: &mut Vec<u8>| {
+            out.put_u8(PeerCall::Forward as u8);
+            out.put_u64_le(forward.term);
+            let all = if forward.all { ALL } else { 0 };
+            out.put_u8(u8::from(forward.sync) | all);
+            out.put_slice(&forward.batches);
         };
-        let mut request = BytesMut::with_capacity(FORWARD_HEADER_BYTES + forward.batches.len());
-        request.put_u8(PeerCall::Forward as u8);
-        request.put_u64_le(forward.term);
-        let all = if forward.all { ALL } else { 0 };
-        request.put_u8(u8::from(forward.sync) | all);
-        request.put_slice(&forward.batches);
-        match self.transport.call(&leader, request.freeze()).await {
-            Ok(response) => match response.first() {
-                Some(&OK) => ForwardOutcome::Done,
-                Some(&NOT_LEADER) => ForwardOutcome::Refused,
-                Some(&NO_REPLICAS) => ForwardOutcome::NoReplicas,
-                _ => ForwardOutcome::Unknown,
-            },
-            Err(CallError::NotSent(reason)) => {
-                tracing::debug!("cannot forward a batch to the leader: {reason}");
-                ForwardOutcome::Refused
-            }
-            Err(error) => {
-                tracing::debug!("no reply from the leader to a forwarded batch: {error}");
-                ForwardOutcome::Unknown
-            }
-        }
+        let decode = |status, _| match status {
+            OK => Some(Outcome::Done(ForwardReply::Applied)),
+            NO_REPLICAS => Some(Outcome::Done(ForwardReply::NoReplicas)),
+            NOT_LEADER => Some(Outcome::Refused),
+            _ => None,
+        };
+        self.call_leader(forward.leader, encode, decode).await
     }
 
     /// Sends client requests to the leader for execution.
-    async fn proxy(&self, call: ProxyCall) -> ProxyOutcome {
-        let Some(leader) = self.group.address_of(call.leader) else {
-            return ProxyOutcome::Refused;
+    async fn proxy(&self, call: ProxyCall) -> Outcome<Executed> {
+        let leader = call.leader;
+        let encode = move |out: &mut Vec<u8>| {
+            out.put_u8(PeerCall::Proxy as u8);
+            call.request().encode(out);
         };
-        let mut request = BytesMut::with_capacity(1 + call.request.len());
-        request.put_u8(PeerCall::Proxy as u8);
-        request.put_slice(&call.request);
-        match self.transport.call(&leader, request.freeze()).await {
-            Ok(response) => match response.first() {
-                Some(&OK) => ProxyOutcome::Done(response.slice(1..)),
-                Some(&NOT_LEADER | &ERROR) => ProxyOutcome::Refused,
-                _ => ProxyOutcome::Unknown,
-            },
-            Err(CallError::NotSent(_)) => ProxyOutcome::Refused,
-            Err(_) => ProxyOutcome::Unknown,
+        self.call_leader(leader, encode, Outcome::decode).await
+    }
+
+    /// Sends commands to this group's leader. `decode` gets the response's status byte and the bytes after it. The
+    /// outcome is unknown if it returns `None`.
+    async fn call_leader<T>(
+        &self,
+        leader: u64,
+        encode: impl FnOnce(&mut Vec<u8>),
+        decode: impl FnOnce(u8, Bytes) -> Option<Outcome<T>>,
+    ) -> Outcome<T> {
+        let Some(leader) = self.group.address_of(leader) else {
+            return Outcome::Refused;
+        };
+        match self.transport.call_with(&leader, encode).await {
+            Ok(mut response) => {
+                let status = response.try_get_u8().ok();
+                status
+                    .and_then(|status| decode(status, response))
+                    .unwrap_or(Outcome::Unknown)
+            }
+            Err(error) => {
+                tracing::debug!("a call with commands for the leader failed: {error}");
+                Outcome::of_error(&error)
+            }
         }
     }
 

@@ -182,7 +182,7 @@ impl Running {
                 submission.local.callers.push(no_caller());
             }
             sequencer.submit(submission);
-            raft.sequencer.parker.notify();
+            raft.sequencer.parker().notify();
             Box::pin(async move {
                 while sequencer.position() == before {
                     rt::sleep(Duration::from_millis(1)).await;

@@ -10,14 +10,13 @@ use crate::base::clock;
 use crate::base::limits::{GOSSIP_TIMEOUT_MS, SHARED_CATALOG_WAIT_MS};
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::proxy::decode_replies;
+use crate::node::order::remote::{Executed, Outcome};
 use crate::raft::{CallError, PeerCall};
 use crate::rt::{self, net};
 use crate::shard::Forward;
 
 use super::Groups;
-use super::forwarder::{Call, Forwarded, Outcome};
-use super::serve::{RAN, REFUSED};
+use super::forwarder::{Call, Forwarded};
 
 impl Groups {
     /// Queues commands for other groups. [`Groups::send`] sends them.
@@ -69,7 +68,7 @@ impl Groups {
                     groups.poll(id, true).await;
                 }
                 groups.forwarder.borrow_mut().on_lookup_done(id);
-                groups.rpc().sequencer.parker.notify();
+                groups.rpc().sequencer.parker().notify();
             });
         }
     }
@@ -87,20 +86,23 @@ impl Groups {
             group,
             leader,
             is_shared,
-            request: commands,
         } = call;
-        let mut request = self.request(PeerCall::GroupRun);
-        request.put_u16_le(group);
-        request.put_u8(is_shared.into());
-        request.put_slice(&commands.to_bytes());
-        let (groups, response) = (self.clone(), self.call_node(&leader.1, request));
+        let header = self.request(PeerCall::GroupRun);
+        let response = self.call_node_with(&leader.1, |out| {
+            out.put_slice(&header);
+            out.put_u16_le(group);
+            out.put_u8(is_shared.into());
+            self.forwarder.borrow().request(id).encode(out);
+        });
+        let groups = self.clone();
         rt::spawn(async move {
             let (outcome, reports, revision) = match response.await {
                 Ok(response) => {
                     decode_response(response).unwrap_or((Outcome::Unknown, Bytes::new(), 0))
                 }
-                Err(CallError::NoResponse(_)) => (Outcome::Unknown, Bytes::new(), 0),
-                Err(_) => (Outcome::Refused, Bytes::new(), 0),
+                // A node that does not serve calls yet has run nothing.
+                Err(CallError::Refused(_)) => (Outcome::Refused, Bytes::new(), 0),
+                Err(error) => (Outcome::of_error(&error), Bytes::new(), 0),
             };
             if !matches!(outcome, Outcome::Done(..)) {
                 groups
@@ -122,7 +124,7 @@ impl Groups {
                 .forwarder
                 .borrow_mut()
                 .on_call_done(id, outcome, &map);
-            groups.rpc().sequencer.parker.notify();
+            groups.rpc().sequencer.parker().notify();
         });
     }
 
@@ -161,18 +163,13 @@ impl Groups {
 }
 
 /// Decodes a response into its outcome, the attached group reports, and the shared catalog's revision.
-fn decode_response(mut response: Bytes) -> Option<(Outcome, Bytes, u64)> {
+fn decode_response(mut response: Bytes) -> Option<(Outcome<Executed>, Bytes, u64)> {
     if rpc::parse_error(&response).is_some() {
         return Some((Outcome::Refused, Bytes::new(), 0));
     }
-    let kind = response.try_get_u8().ok()?;
+    let status = response.try_get_u8().ok()?;
     let revision = response.try_get_u64_le().ok()?;
     let length = response.try_get_u32_le().ok()? as usize;
     let reports = (length <= response.len()).then(|| response.split_to(length))?;
-    let outcome = match kind {
-        RAN => decode_replies(response).map(|(index, replies)| Outcome::Done(index, replies))?,
-        REFUSED => Outcome::Refused,
-        _ => Outcome::Unknown,
-    };
-    Some((outcome, reports, revision))
+    Some((Outcome::decode(status, response)?, reports, revision))
 }

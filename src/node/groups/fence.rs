@@ -59,7 +59,7 @@ impl Groups {
                 tracing::warn!("cannot persist that this node is fenced: {error}");
             }
             groups.fenced.get_or_init(|| reason);
-            groups.rpc().sequencer.parker.notify();
+            groups.rpc().sequencer.parker().notify();
         });
     }
 

@@ -13,11 +13,11 @@ use crate::base::config::Durability;
 use crate::base::error::Unavailable;
 use crate::base::limits::{
     BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT, FORWARD_BACKOFF_MS_MAX, FORWARD_BACKOFF_MS_MIN,
-    FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_DEPOSED_MS, FORWARD_TIMEOUT_MS,
+    FORWARD_BYTES_PER_MS, FORWARD_CALLS_MAX, FORWARD_TIMEOUT_MS,
 };
 use crate::base::slot::{Placement, SlotRange};
 use crate::node::cluster::group_map::GroupMap;
-use crate::node::order::proxy::Request;
+use crate::node::order::remote::{DeposedTimer, Executed, Outcome, Request};
 use crate::shard::{Caller, Forward};
 
 const ABORTED: &str = "TRYAGAIN the command has not run: a split of its slot was aborted meanwhile";
@@ -31,22 +31,12 @@ pub struct Forwarded {
     pub written: Option<(u16, u64)>,
 }
 
-/// A call to be made.
+/// A call to be made. [`Forwarder::request`] has its commands.
 pub struct Call {
     pub id: u64,
     pub group: u16,
     pub leader: (u64, NodeAddress),
     pub is_shared: bool,
-    pub request: Request,
-}
-
-/// How a call has ended.
-pub enum Outcome {
-    /// With a log index and the replies. An empty reply: another group serves the command's slot.
-    Done(u64, Vec<Bytes>),
-    /// Nothing has run.
-    Refused,
-    Unknown,
 }
 
 #[derive(Default)]
@@ -85,7 +75,7 @@ struct InFlightCall {
     items: Vec<QueuedCommand>,
     connections: HashSet<Connection>,
     deadline_ms: u64,
-    deposed_ms: Option<u64>,
+    deposed: DeposedTimer,
 }
 
 /// A client: its core, and its id there.
@@ -213,7 +203,7 @@ impl Forwarder {
             return None;
         }
         let (mut items, mut held) = (Vec::<QueuedCommand>::new(), Vec::new());
-        let (mut request, mut connections) = (Request::default(), HashSet::new());
+        let (mut bytes, mut connections) = (0, HashSet::new());
         while let Some(item) = queue.items.pop_front() {
             let connection = item.connection();
             if busy.iter().any(|one| one.connections.contains(&connection)) {
@@ -221,11 +211,7 @@ impl Forwarder {
                 continue;
             }
             let Forward {
-                caller,
-                command,
-                level,
-                frozen_in,
-                ..
+                command, frozen_in, ..
             } = &item.forward;
             if *frozen_in == Some(slots.start) {
                 self.replies.push(item.error(&ABORTED));
@@ -236,7 +222,7 @@ impl Forwarder {
                 self.replies.push(item.error(&moved));
                 continue;
             }
-            let is_full = request.bytes() + command.len() > ENTRY_BYTES_SOFT;
+            let is_full = bytes + command.len() > ENTRY_BYTES_SOFT;
             if items
                 .first()
                 .is_some_and(|first| is_full || first.kind() != item.kind())
@@ -244,10 +230,7 @@ impl Forwarder {
                 queue.items.push_front(item);
                 break;
             }
-            request.push(command, caller.read, caller.protocol);
-            if !caller.read {
-                request.raise(*level);
-            }
+            bytes += command.len();
             connections.insert(connection);
             items.push(item);
         }
@@ -262,29 +245,45 @@ impl Forwarder {
             leader: leader.0,
             items,
             connections,
-            deadline_ms: now_ms
-                + FORWARD_TIMEOUT_MS
-                + request.bytes() as u64 / FORWARD_BYTES_PER_MS,
-            deposed_ms: None,
+            deadline_ms: now_ms + FORWARD_TIMEOUT_MS + bytes as u64 / FORWARD_BYTES_PER_MS,
+            deposed: DeposedTimer::default(),
         });
         Some(Call {
             id: self.next_number,
             group: slots.start,
             leader: leader.clone(),
             is_shared,
-            request,
         })
     }
 
+    /// The request of a call in flight. It is empty once the call has ended.
+    pub fn request(&self, id: u64) -> Request<'_> {
+        let call = self.in_flight.iter().rfind(|one| one.id == id);
+        let mut request = Request::default();
+        for item in call.iter().flat_map(|call| &call.items) {
+            let Forward {
+                caller,
+                command,
+                level,
+                ..
+            } = &item.forward;
+            request.push(command, caller.read, caller.protocol);
+            if !caller.read {
+                request.raise(*level);
+            }
+        }
+        request
+    }
+
     /// Handles the outcome of a call, unless the call has already timed out.
-    pub fn on_call_done(&mut self, id: u64, outcome: Outcome, map: &GroupMap) {
+    pub fn on_call_done(&mut self, id: u64, outcome: Outcome<Executed>, map: &GroupMap) {
         let Some(at) = self.in_flight.iter().position(|one| one.id == id) else {
             return;
         };
         let InFlightCall { slots, items, .. } = self.in_flight.swap_remove(at);
         let mut retries = Vec::new();
         let has_failed = match outcome {
-            Outcome::Done(index, replies) if replies.len() == items.len() => {
+            Outcome::Done(Executed { index, replies }) if replies.len() == items.len() => {
                 for (item, reply) in items.into_iter().zip(replies) {
                     let caller = item.forward.caller;
                     let written = (!caller.read).then_some((slots.start, index));
@@ -334,11 +333,7 @@ impl Forwarder {
         let mut lost = Vec::new();
         for call in &mut self.in_flight {
             let is_deposed = leader_of(call.slots.start) != Some(call.leader);
-            call.deposed_ms = is_deposed.then(|| call.deposed_ms.unwrap_or(now_ms));
-            let deposed_ms = call
-                .deposed_ms
-                .map(|since_ms| since_ms + FORWARD_DEPOSED_MS);
-            if now_ms > call.deadline_ms.min(deposed_ms.unwrap_or(u64::MAX)) {
+            if call.deposed.tick(is_deposed, now_ms) || now_ms > call.deadline_ms {
                 lost.push(call.id);
             }
         }

@@ -8,9 +8,10 @@ use crate::base::slot::Placement;
 use crate::net::resp::Protocol;
 use crate::node::cluster::group_map::GroupMap;
 use crate::node::cluster::group_map::tests::group_led_by;
+use crate::node::order::remote::{Executed, Outcome};
 use crate::shard::{Caller, Forward};
 
-use super::forwarder::{Forwarder, Outcome};
+use super::forwarder::Forwarder;
 
 struct Harness {
     forwarder: Forwarder,
@@ -64,8 +65,9 @@ impl Harness {
                 .0,
         );
         let rendered = calls.iter().map(|call| {
-            let letters = call
-                .request
+            let letters = self
+                .forwarder
+                .request(call.id)
                 .to_bytes()
                 .into_iter()
                 .filter(u8::is_ascii_alphabetic);
@@ -84,7 +86,7 @@ impl Harness {
     fn done(&mut self, id: u64, replies: &[&'static str]) {
         let replies = replies.iter().map(|reply| Bytes::from(*reply)).collect();
         self.forwarder
-            .on_call_done(id, Outcome::Done(7, replies), &self.map);
+            .on_call_done(id, Outcome::Done(Executed { index: 7, replies }), &self.map);
     }
 
     fn expire(&mut self, after_ms: u64) {

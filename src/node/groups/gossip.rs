@@ -273,7 +273,7 @@ impl Groups {
         self.cluster.map.borrow_mut().merge_encoded(reports);
         self.fence_if_superseded();
         self.forwarder.borrow_mut().wake();
-        self.rpc().sequencer.parker.notify();
+        self.rpc().sequencer.parker().notify();
     }
 
     /// Extends pub/sub to a new group at once. Cheap unless there is one.

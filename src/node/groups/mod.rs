@@ -24,7 +24,7 @@
 //! | first byte of the request | payload after the cluster id u64 | response after 0 |
 //! |---|---|---|
 //! | 80 groups | 1 for the whole map, else 0; see `caller` | reports, see `group_map` |
-//! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::proxy` | see `serve` |
+//! | 81 run | group u16, 1 if it changes the shared catalog, a request as in `order::remote` | see `serve` |
 //! | 82 acks | group u16, index u64, replicas u8, 1 on disk, ms to wait u16 | count u8 |
 //! | 83 difference | an inventory | a change of the catalog |
 //! | 84 mirror | revision u64 | nothing, once it is applied |
@@ -70,7 +70,7 @@ use crate::net::resp::owned::Reply;
 use crate::node::cluster::membership::{Cluster, Partitioner};
 use crate::node::cluster::rpc::{self, Rpc};
 use crate::node::order::gate::Gate;
-use crate::node::order::proxy::{Request, decode_replies};
+use crate::node::order::remote::{Request, decode_replies};
 use crate::raft::{CallError, ChangeError, Group, PeerCall, PeerHandler, response};
 use crate::rt::{self, net};
 
@@ -260,7 +260,7 @@ impl Groups {
         let replies = response
             .and_then(decode_replies)
             .ok_or(Unavailable::NoLeader)?
-            .1;
+            .replies;
         match replies
             .first()
             .and_then(|reply| crate::net::resp::parse(reply))
@@ -282,12 +282,21 @@ impl Groups {
         to: &NodeAddress,
         request: BytesMut,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
+        self.call_node_with(to, |out| out.put_slice(&request))
+    }
+
+    /// As [`Groups::call_node`], with the request that `encode` appends to the send buffer.
+    fn call_node_with(
+        self: &Rc<Self>,
+        to: &NodeAddress,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
         if *to != self.cluster.address {
-            return self.rpc().transport.call(to, request.freeze());
+            return self.rpc().transport.call_with(to, encode);
         }
-        let response = self
-            .dispatcher
-            .call(self.cluster.local.id, request.freeze());
+        let mut request = Vec::new();
+        encode(&mut request);
+        let response = self.dispatcher.call(self.cluster.local.id, request.into());
         Box::pin(async { response.await.map_err(CallError::Refused) })
     }
 

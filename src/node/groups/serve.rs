@@ -6,7 +6,7 @@
 //! | 1 | 0: executed; 1: rejected; 2: unknown; 3: rejected, and only an error text follows |
 //! | 8 | after a change of the shared catalog, its revision |
 //! | 4, .. | the length of a map, and the map: it is sent if the origin's is evidently outdated |
-//! | .. | the replies, as in `order::proxy` |
+//! | .. | the replies, as in `order::remote` |
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,13 +20,10 @@ use crate::command::{EXEC, Flags, by_id, custom, mutation, queued_command};
 use crate::net::resp::Error;
 use crate::node::cluster::acks::ReplicaWait;
 use crate::node::cluster::rpc;
-use crate::node::order::proxy::{ALL, Request, decode_replies};
+use crate::node::order::remote::{ALL, REFUSED, UNKNOWN, decode_replies, rewrite_request};
+use crate::raft::response::OK;
 
 use super::{Groups, ok_response};
-
-pub(super) const RAN: u8 = 0;
-pub(super) const REFUSED: u8 = 1;
-const UNKNOWN: u8 = 2;
 
 impl Groups {
     /// The commands are queued before this returns, so calls keep their order.
@@ -55,8 +52,9 @@ impl Groups {
                 _ => self.propagate_catalog().await,
             };
             let parsed = decode_replies(replies.clone());
-            let has_moved = parsed.is_some_and(|(_, replies)| replies.iter().any(Bytes::is_empty));
-            self.build_response(RAN, revision, has_moved, &replies)
+            let has_moved =
+                parsed.is_some_and(|executed| executed.replies.iter().any(Bytes::is_empty));
+            self.build_response(OK, revision, has_moved, &replies)
         })
     }
 
@@ -79,11 +77,10 @@ impl Groups {
     fn check_admission(&self, request: Bytes) -> Option<Bytes> {
         if request.first()? & ALL != 0 && self.rpc().acks.are_voters_missing() {
             let error = Unavailable::NoReplicas.to_string();
-            let refused = Request::rewritten(&request, |_, out| write_error(&error, out))?;
-            return Some(refused.without_all().to_bytes());
+            return rewrite_request(&request, ALL, |_, out| write_error(&error, out));
         }
         match self.rpc().sequencer.is_memory_full() {
-            true => Some(Request::rewritten(&request, write_when_full)?.to_bytes()),
+            true => rewrite_request(&request, 0, write_when_full),
             false => Some(request),
         }
     }

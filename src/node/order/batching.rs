@@ -3,148 +3,127 @@
 //! Neither starves the other: local batches get half of an entry, forwarded ones the rest. A batch too
 //! large for its share gets an entry to itself; the two sides alternate in that with every entry.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::base::clock;
 use crate::base::error::Unavailable;
-use crate::base::limits::{
-    DELIVERIES_WAITING_MAX, ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX, ENTRY_BYTES_SOFT,
-    ENTRY_PARTS_MAX,
-};
-use crate::node::raft_status::{Proposer, RaftRole};
+use crate::base::limits::{ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, UNSYNCED_GRACE_MS};
+use crate::data::keyspace::OrderSlice;
 
-use super::entry::{self, BatchId, EntryWriter, HEAD_BYTES};
+use super::entry::{self, BatchId, EntryWriter};
+use super::eviction::Eviction;
 use super::forward::{ForwardResponder, ForwardedBatch};
-use super::queue::{BatchRun, BatchState, RunTarget};
-use super::sequencer::{Proposal, Sequencer, State};
+use super::queue::{BatchRun, BatchState, Queue, RunTarget};
+use super::submission::Submission;
 
-/// How soon to check again whether the group has appended the previous entry.
-const APPEND_POLL: Duration = Duration::from_micros(100);
-
-impl Sequencer {
-    /// The longest that the next entry still waits for more commands.
-    pub fn commit_delay(&self) -> Option<Duration> {
-        let until = self.state.borrow().collects_until?;
-        Some(until.saturating_duration_since(Instant::now()))
-    }
+/// Chooses the contents of the next entry.
+#[derive(Default)]
+pub struct Batcher {
+    /// Batches from other nodes.
+    forwarded: VecDeque<ForwardedBatch>,
+    /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
+    forwarded_first: bool,
+    /// The slice whose digest the next entry requests.
+    digest_due: Option<OrderSlice>,
+    /// Until then, entries without a client's write are not synced.
+    unsynced_until_ms: u64,
 }
 
-impl State {
-    /// Builds and proposes entries up to the limit in flight. Returns whether the group accepted any.
-    pub fn propose(&mut self, group: &impl Proposer) -> bool {
-        if self.polled_ms < self.send_after_ms {
-            // Backing off, for example during a leadership transfer. The next tick retries at the latest.
-            return false;
+/// The parameters of the next entry.
+pub struct EntryContext {
+    pub tag: u64,
+    pub term: u64,
+    pub seed: u64,
+    /// The time on the steady clock.
+    pub polled_ms: u64,
+    /// The gate holds the local batches back.
+    pub is_held: bool,
+}
+
+/// An entry that is ready to be proposed.
+pub struct BuiltEntry {
+    pub payload: Bytes,
+    pub sync: bool,
+    /// One for each forwarded batch.
+    pub responders: Vec<Rc<ForwardResponder>>,
+}
+
+impl Batcher {
+    pub fn push_forwarded(&mut self, batch: ForwardedBatch, now_ms: u64) {
+        if !batch.sync {
+            self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS;
         }
-        if self.should_delay() {
-            return false;
-        }
-        let mut proposed = false;
-        while self.outgoing.len() < DELIVERIES_WAITING_MAX && self.may_propose(group) {
-            let tag = self.next_tag;
-            let Some((payload, sync, forwarded)) = self.build_entry(tag) else {
-                break;
-            };
-            self.next_tag += 1;
-            self.is_write_done = false;
-            if self.pipelines_at().is_some() {
-                self.proposed_after = group.last_index();
+        self.forwarded.push_back(batch);
+    }
+
+    pub fn has_forwarded(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
+    /// Rejects the waiting batches of the nodes that `is_rejected` selects.
+    pub fn reject_forwarded(&mut self, is_rejected: impl Fn(u64) -> bool) {
+        self.forwarded.retain(|batch| {
+            let is_rejected = is_rejected(batch.id.node);
+            if is_rejected {
+                batch.responder.complete(Err(Unavailable::NoLeader));
             }
-            self.group_commit.proposed(tag, sync, Instant::now());
-            self.proposals.push_back(Proposal {
-                tag,
-                term: self.raft_status.term,
-                responders: forwarded,
-            });
-            match group.propose(self.raft_status.term, tag, payload, sync) {
-                Ok(()) => proposed = true,
-                Err(reason) => {
-                    self.failed(tag, &reason);
-                    break;
-                }
+            !is_rejected
+        });
+    }
+
+    pub fn request_digest(&mut self, slice: OrderSlice) {
+        self.digest_due = Some(slice);
+    }
+
+    /// Makes internal writes synced, unless a client has recently written without a sync.
+    pub fn decide_sync(&mut self, submission: &mut Submission, now_ms: u64) {
+        if !submission.sync && !submission.commands.is_empty() {
+            match submission.is_internal() {
+                true => submission.sync = self.syncs_internal(now_ms),
+                false => self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS,
             }
+            submission.local.sync = submission.sync;
         }
-        proposed
     }
 
-    /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
-    fn may_propose(&mut self, group: &impl Proposer) -> bool {
-        let Some(at) = self.pipelines_at() else {
-            return self.proposals.len() < ENTRIES_IN_FLIGHT + self.is_write_done as usize;
-        };
-        // Twice the usual number: a late commit must not hold up the next entries.
-        if self.proposals.len() >= 2 * ENTRIES_PIPELINED_MAX {
-            return false;
-        }
-        if self.proposals.is_empty() {
-            return true;
-        }
-        // An entry that is not appended yet may still be refused, and its successor accepted.
-        let now = Instant::now();
-        let at = match group.last_index() > self.proposed_after {
-            true => at,
-            false => at.max(now + APPEND_POLL),
-        };
-        if at > now && self.commands_waiting() > 0 {
-            self.collects_until = Some(at);
-        }
-        at <= now
-    }
-
-    fn pipelines_at(&self) -> Option<Instant> {
-        self.group_commit
-            .pipelines_at()
-            .filter(|_| self.pipelines && self.raft_status.role != RaftRole::Standalone)
-    }
-
-    /// Whether the next entry has waited long enough for more commands.
-    pub fn is_commit_delay_over(&self) -> bool {
-        self.collects_until
-            .is_some_and(|until| until <= Instant::now())
-    }
-
-    /// Whether the next entry waits for more commands.
-    fn should_delay(&mut self) -> bool {
-        let commands = match self.raft_status.role {
-            RaftRole::Standalone => 0,
-            _ if self.pipelines_at().is_some() => 0,
-            _ => self.commands_waiting(),
-        };
-        if commands > 0 {
-            self.collects_until = self.group_commit.collects_until(commands, Instant::now());
-        }
-        self.collects_until.is_some()
+    /// Whether an entry without a client's write is synced. If it were not, a machine crash could lose it after
+    /// another node has applied it, and the node could not vote after its reboot.
+    fn syncs_internal(&self, now_ms: u64) -> bool {
+        now_ms >= self.unsynced_until_ms
     }
 
     /// Builds an entry from the waiting batches, up to the soft limit. Returns `None` if nothing may be sent.
-    pub fn build_entry(&mut self, tag: u64) -> Option<(Bytes, bool, Vec<Rc<ForwardResponder>>)> {
+    pub fn build_entry(
+        &mut self,
+        queue: &mut Queue,
+        eviction: &mut Eviction,
+        context: EntryContext,
+    ) -> Option<BuiltEntry> {
+        let EntryContext { tag, seed, .. } = context;
         let now_ms = clock::now_ms();
-        let seed = self.rng.number();
-        let node = self.node;
-        let run = self.local_run();
+        let run = match context.is_held {
+            true => BatchRun::default(),
+            false => self.local_run(queue),
+        };
         let waiting: usize = self
             .forwarded
             .iter()
             .map(|forwarded| forwarded.commands.len())
             .sum();
-        let evictions = self
-            .eviction
-            .take_evictions(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
+        let evictions = eviction.take_evictions(run.bytes + waiting.min(ENTRY_BYTES_SOFT), tag);
         let is_single = run.batches == 1 && self.forwarded.is_empty();
         if is_single && self.digest_due.is_none() && evictions.is_empty() {
-            // One core's batch: its buffer becomes the entry.
-            let batch = self.queue.waiting_in(&run).next()?;
-            let number = batch.number;
-            let id = BatchId { node, number };
-            let payload = entry::seal_one(batch.take_commands(), id, now_ms, seed);
-            let commands = HEAD_BYTES..payload.len();
-            batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
-            return Some((payload, batch.sync, Vec::new()));
+            let (payload, sync) = queue.seal_single(&run, tag, now_ms, seed)?;
+            return Some(BuiltEntry {
+                payload,
+                sync,
+                responders: Vec::new(),
+            });
         }
-        let taken = self.take_forwarded(&run);
+        let taken = self.take_forwarded(&run, context.term);
         let forwarded_bytes: usize = taken.iter().map(|forwarded| forwarded.commands.len()).sum();
         let fits = taken.is_empty() || forwarded_bytes + run.bytes <= ENTRY_BYTES_SOFT;
         let run = if fits { run } else { BatchRun::default() };
@@ -164,10 +143,9 @@ impl State {
             writer.push(forwarded.id, &forwarded.commands);
             sync |= forwarded.sync;
             responders.push(forwarded.responder);
-            self.counts.accepted += 1;
         }
-        sync |= self.queue.write(&run, node, &mut writer).0;
-        sync |= parts == 0 && self.syncs_internal(self.polled_ms);
+        sync |= queue.write(&run, &mut writer).0;
+        sync |= parts == 0 && self.syncs_internal(context.polled_ms);
         if let Some(slice) = digest {
             let id = BatchId {
                 node: entry::DIGEST_NODE,
@@ -177,32 +155,31 @@ impl State {
         }
         let payload = writer.seal(now_ms, seed);
         let parts_before = responders.len() + !evictions.is_empty() as usize;
-        self.queue
-            .mark_sent(&run, &payload, parts_before, BatchState::Proposed(tag));
-        Some((payload, sync, responders))
+        queue.mark_sent(&run, &payload, parts_before, BatchState::Proposed(tag));
+        Some(BuiltEntry {
+            payload,
+            sync,
+            responders,
+        })
     }
 
     /// The number of commands that wait for the next entry. A forward request counts as one, because a follower sends
     /// only one at a time.
-    pub fn commands_waiting(&self) -> usize {
+    pub fn commands_waiting(&self, queue: &Queue) -> usize {
         let responders = self.forwarded.iter().map(|forwarded| &forwarded.responder);
-        self.queue.commands_waiting() + count_requests(responders)
+        queue.commands_waiting() + count_requests(responders)
     }
 
     /// The local batches that fit into the next entry.
-    fn local_run(&self) -> BatchRun {
-        if self.is_held() {
-            return BatchRun::default();
-        }
+    fn local_run(&self, queue: &Queue) -> BatchRun {
         let share = if self.forwarded.is_empty() { 1 } else { 2 };
         let bytes_max = ENTRY_BYTES_SOFT / share;
-        self.queue
-            .next_run(RunTarget::Group, bytes_max, ENTRY_PARTS_MAX / share)
+        queue.next_run(RunTarget::Group, bytes_max, ENTRY_PARTS_MAX / share)
     }
 
-    /// Takes the forwarded batches that fit into the next entry, along with `next_run` or instead of it. Rejects batches
+    /// Takes the forwarded batches that fit into the next entry, along with `run` or instead of it. Rejects batches
     /// that were sent for another term, or that follow a failed batch of their request.
-    fn take_forwarded(&mut self, run: &BatchRun) -> Vec<ForwardedBatch> {
+    fn take_forwarded(&mut self, run: &BatchRun, term: u64) -> Vec<ForwardedBatch> {
         let spare_bytes = ENTRY_BYTES_SOFT.saturating_sub(run.bytes);
         let bytes_max = match self.forwarded_first {
             true => spare_bytes.max(ENTRY_BYTES_SOFT / 2),
@@ -212,7 +189,7 @@ impl State {
         let may_be_large = self.forwarded_first || run.batches == 0;
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.forwarded.pop_front() {
-            if next.term != self.raft_status.term || next.responder.has_failed() {
+            if next.term != term || next.responder.has_failed() {
                 next.responder.complete(Err(Unavailable::NoLeader));
                 continue;
             }

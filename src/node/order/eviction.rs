@@ -11,7 +11,6 @@
 //!
 //! Not done here: how a shard selects candidates (`keyspace::Victim`), and which limit applies (`raft_core`).
 
-use crate::base::clock;
 use crate::base::limits::{
     DEFRAG_BYTES_MIN, ENTRY_BYTES_SOFT, EVICTION_RETRY_MS, VICTIMS_VALID_MS,
 };
@@ -41,9 +40,9 @@ const STEP_DIVISOR: u64 = 64;
 pub struct Eviction {
     usage: MemoryUsage,
     /// Bytes at which memory is full; 0 is no limit.
-    pub limit_bytes: u64,
+    limit_bytes: u64,
     /// The `maxmemory-policy` allows eviction.
-    pub evicts: bool,
+    evicts: bool,
     /// Eviction candidates, the most urgent last.
     candidates: Vec<Victim>,
     candidate_bytes: u64,
@@ -178,43 +177,22 @@ impl Eviction {
 impl Sequencer {
     /// Sets the usage measure that is compared with the limit.
     pub fn set_memory_usage(&self, usage: MemoryUsage) {
-        self.state.borrow_mut().eviction.usage = usage;
+        self.eviction().usage = usage;
     }
 
     /// Sets the memory limit; 0 means none.
     pub fn set_memory_limit(&self, bytes: u64) {
-        self.state.borrow_mut().eviction.limit_bytes = bytes;
+        self.eviction().limit_bytes = bytes;
     }
 
     /// Sets whether the `maxmemory-policy` allows eviction.
     pub fn set_evicts(&self, evicts: bool) {
-        self.state.borrow_mut().eviction.evicts = evicts;
+        self.eviction().evicts = evicts;
     }
 
     /// Whether commands that need memory must be rejected.
     pub fn is_memory_full(&self) -> bool {
-        self.state.borrow().eviction.is_full()
-    }
-
-    /// The bytes of candidates to request from the shards, if a search is due. Follow with
-    /// [`Sequencer::start_victim_search`].
-    #[inline]
-    pub fn victim_bytes_wanted(&self) -> Option<u64> {
-        let mut state = self.state.borrow_mut();
-        state.needs_poll |= state.eviction.is_due();
-        state.eviction.bytes_wanted(clock::monotonic_ms)
-    }
-
-    /// Records that a search has started on `shards` shards.
-    pub fn start_victim_search(&self, shards: usize) {
-        self.state.borrow_mut().eviction.start_search(shards);
-    }
-
-    /// Adds a shard's candidates, which the next entries evict as needed.
-    pub fn add_victims(&self, victims: Victims) {
-        let mut state = self.state.borrow_mut();
-        state.eviction.add(victims, clock::monotonic_ms());
-        state.needs_poll |= state.eviction.is_due();
+        self.eviction().is_full()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::raft::group_of;
 
 use super::entry;
 use super::forward::{ForwardResponder, ForwardedBatch};
-use super::sequencer::{Sequencer, State};
+use super::sequencer::Sequencer;
 
 /// When batches may leave the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,15 +22,6 @@ pub enum Gate {
 }
 
 impl Sequencer {
-    pub fn set_gate(&self, gate: Gate) {
-        let mut state = self.state.borrow_mut();
-        if std::mem::replace(&mut state.gate, gate) != gate {
-            state.deliver_reads();
-            state.needs_poll = true;
-            self.parker.notify();
-        }
-    }
-
     /// On the leader of `term`: logs an internal command ahead of the held batches. Resolves once it is committed.
     pub fn bypass_gate(
         &self,
@@ -49,12 +40,13 @@ impl Sequencer {
     }
 }
 
-impl State {
+impl Gate {
+    /// Whether batches stay in the queue while the node is in `term`.
     #[inline]
-    pub(super) fn is_held(&self) -> bool {
-        match self.gate {
+    pub(super) fn holds(self, term: u64) -> bool {
+        match self {
             Gate::Open => false,
-            Gate::OpenIn(group) => group != group_of(self.raft_status.term.max(self.position.term)),
+            Gate::OpenIn(group) => group != group_of(term),
             Gate::Closed => true,
         }
     }

@@ -59,14 +59,14 @@ impl LeaderClock {
 impl Sequencer {
     /// The leader has sent its time with a read index.
     pub fn observe_leader_time(&self, leader_ms: u64, round_trip: Duration) {
-        let leader_clock = &mut self.state.borrow_mut().leader_clock;
+        let mut leader_clock = self.leader_clock();
         leader_clock.observe(leader_ms, clock::now_ms(), round_trip);
         leader_clock.polled_ms = clock::monotonic_ms();
     }
 
     /// Whether to ask the leader for its time, because no read has done so lately.
     pub fn take_clock_poll(&self, now_ms: u64) -> bool {
-        let leader_clock = &mut self.state.borrow_mut().leader_clock;
+        let mut leader_clock = self.leader_clock();
         let is_due = now_ms >= leader_clock.polled_ms + CLOCK_POLL_MS;
         if is_due {
             leader_clock.polled_ms = now_ms;
@@ -76,7 +76,7 @@ impl Sequencer {
 
     /// By how many ms this node's wall clock is ahead of the leader's.
     pub fn clock_skew_ms(&self) -> i64 {
-        self.state.borrow().leader_clock.skew_ms
+        self.leader_clock().skew_ms
     }
 }
 

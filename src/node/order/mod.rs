@@ -17,13 +17,13 @@ pub mod gate;
 mod group_commit;
 mod leader_clock;
 pub mod memory_usage;
+mod output;
+mod proposals;
 pub mod proxied;
 pub mod proxy;
 mod queue;
+mod read_index;
+pub mod remote;
 pub mod sequencer;
-#[cfg(test)]
-mod sequencer_model_tests;
-#[cfg(test)]
-mod sequencer_tests;
 pub mod submission;
 mod timeouts;

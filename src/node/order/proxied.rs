@@ -17,7 +17,8 @@ use crate::net::resp::{Error, Protocol, encode_error};
 use crate::shard::{BatchOrigin, Caller};
 
 use super::entry::HEAD_BYTES;
-use super::proxy::{ALL, ProxyReplies, READ, RESP3, SYNC, flags_of};
+use super::proxy::ProxyReplies;
+use super::remote::{ALL, READ, RESP3, SYNC, flags_of};
 use super::sequencer::Sequencer;
 use super::submission::Submission;
 
@@ -63,7 +64,7 @@ impl ProxiedCall {
         }
     }
 
-    /// Sends the response, in the format that `proxy` describes.
+    /// Sends the response, in the format that `remote` describes.
     fn respond(self, index: u64) {
         let mut response = Vec::with_capacity(8 + 4 * self.replies.len() + self.bytes);
         response.put_u64_le(index.max(self.remote_index));
@@ -79,17 +80,20 @@ impl ProxiedCall {
 impl Sequencer {
     /// Sets the lowest level of other nodes' writes.
     pub fn set_min_durability(&self, level: Durability) {
-        self.proxied.min_durability.set(Some(level));
+        self.proxied().min_durability.set(Some(level));
     }
 
     pub(super) fn min_durability(&self) -> Durability {
-        self.proxied.min_durability.get().unwrap_or(Durability::Low)
+        self.proxied()
+            .min_durability
+            .get()
+            .unwrap_or(Durability::Low)
     }
 
     /// Queues a proxied request. The receiver yields the response, or `None` if certainly nothing ran. Returns `None`
     /// if the request is malformed or has a blocking command.
     pub fn submit_proxied(&self, request: Bytes) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        let number = self.proxied.next.get();
+        let number = self.proxied().next.get();
         let submission = submission(request, PROXIED_BIT | number, self.min_durability())?;
         let (sender, response) = oneshot::channel();
         let callers = &submission.local.callers;
@@ -101,16 +105,16 @@ impl Sequencer {
             remote_index: 0,
             sender,
         };
-        self.proxied.next.set(number + 1);
-        self.proxied.calls.borrow_mut().insert(number, call);
+        self.proxied().next.set(number + 1);
+        self.proxied().calls.borrow_mut().insert(number, call);
         self.submit(submission);
-        self.parker.notify();
+        self.parker().notify();
         Some(response)
     }
 
     /// Whether any proxied call is pending.
     pub fn has_proxied(&self) -> bool {
-        !self.proxied.calls.borrow().is_empty()
+        !self.proxied().calls.borrow().is_empty()
     }
 
     /// Records a shard's reply to a proxied command.
@@ -148,7 +152,7 @@ impl Sequencer {
         // On `NoReplicas` only the writes are rejected; the reads still run.
         let reads_continue = *reason == Unavailable::NoReplicas;
         if reason.is_refusal() && !reads_continue {
-            let mut calls = self.proxied.calls.borrow_mut();
+            let mut calls = self.proxied().calls.borrow_mut();
             if let Some(call) = calls.remove(&(first.client & !PROXIED_BIT)) {
                 let _ = call.sender.send(None);
             }
@@ -180,7 +184,7 @@ impl Sequencer {
 
     /// Applies `change` to a call, and responds once the call is complete.
     fn update_call(&self, client: u64, change: impl FnOnce(&mut ProxiedCall)) {
-        let (number, mut calls) = (client & !PROXIED_BIT, self.proxied.calls.borrow_mut());
+        let (number, mut calls) = (client & !PROXIED_BIT, self.proxied().calls.borrow_mut());
         let Some(call) = calls.get_mut(&number) else {
             return;
         };
@@ -268,7 +272,7 @@ fn submission(mut request: Bytes, client: u64, minimum: Durability) -> Option<Su
 
 #[cfg(test)]
 mod tests {
-    use super::super::proxy::Request;
+    use super::super::remote::Request;
     use super::*;
     use crate::command::{CATALOG, by_name};
 

@@ -68,8 +68,12 @@ pub enum RunTarget {
     Leader,
 }
 
-#[derive(Default)]
-pub struct Queue(VecDeque<Batch>);
+pub struct Queue {
+    /// This node's id.
+    node: u64,
+    batches: VecDeque<Batch>,
+    last_number: u64,
+}
 
 impl Batch {
     pub fn commands(&self) -> &[u8] {
@@ -80,7 +84,7 @@ impl Batch {
     }
 
     /// Takes the commands in a buffer with space for an entry's header. Follow with [`Batch::mark_sent`].
-    pub fn take_commands(&mut self) -> Vec<u8> {
+    fn take_commands(&mut self) -> Vec<u8> {
         match &mut self.data {
             BatchData::Commands(commands) => std::mem::take(commands),
             BatchData::Sent(..) => {
@@ -91,14 +95,39 @@ impl Batch {
         }
     }
 
+    /// Returns the commands without copying them, in a buffer that may outlive the batch.
+    pub fn share_commands(&mut self) -> Bytes {
+        match &mut self.data {
+            BatchData::Sent(payload, range) => payload.slice(range.clone()),
+            BatchData::Commands(buffer) => {
+                let start = HEAD_BYTES.min(buffer.len());
+                let commands = Bytes::from(std::mem::take(buffer)).slice(start..);
+                self.data = BatchData::Sent(commands.clone(), 0..commands.len());
+                commands
+            }
+        }
+    }
+
     /// Records that the batch was sent as `range` of `payload`.
-    pub fn mark_sent(&mut self, payload: Bytes, range: Range<usize>, state: BatchState) {
+    fn mark_sent(&mut self, payload: Bytes, range: Range<usize>, state: BatchState) {
+        assert!(
+            self.state == BatchState::Waiting,
+            "only a waiting batch may be sent"
+        );
         self.data = BatchData::Sent(payload, range);
         self.state = state;
     }
 
     /// Makes a batch that was certainly not logged eligible for sending again.
     pub fn requeue(&mut self) {
+        assert!(
+            !matches!(self.state, BatchState::InDoubt { .. }),
+            "only an entry of a later term may requeue a batch in doubt"
+        );
+        self.mark_unsent();
+    }
+
+    fn mark_unsent(&mut self) {
         self.state = match self.commands().is_empty() {
             true => BatchState::Reads {
                 round: None,
@@ -113,6 +142,15 @@ impl Batch {
         matches!(self.state, BatchState::Waiting | BatchState::Reads { .. })
     }
 
+    /// Releases a read-only batch for delivery without an entry.
+    fn into_reads(self) -> Arc<BatchOrigin> {
+        assert!(
+            self.commands().is_empty(),
+            "a batch with writes must go through the log"
+        );
+        self.local
+    }
+
     fn is_reads(&self) -> bool {
         matches!(self.state, BatchState::Reads { .. })
     }
@@ -123,32 +161,63 @@ impl Batch {
 }
 
 impl Queue {
+    pub fn new(node: u64) -> Queue {
+        Queue {
+            node,
+            batches: VecDeque::new(),
+            // A random start avoids the numbers of earlier runs without relying on the clock.
+            last_number: rand::random::<u64>() >> 1,
+        }
+    }
+
+    pub fn node(&self) -> u64 {
+        self.node
+    }
+
+    /// Returns an unused number for a batch, a call or a read index round.
+    pub fn allocate_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn front(&self) -> Option<&Batch> {
+        self.batches.front()
+    }
+
     pub fn push(&mut self, batch: Batch) {
-        self.0.push_back(batch);
+        let is_newest = self
+            .batches
+            .back()
+            .is_none_or(|last| last.number < batch.number);
+        assert!(is_newest, "batch numbers must increase along the queue");
+        self.batches.push_back(batch);
     }
 
     pub fn pop(&mut self) -> Option<Batch> {
-        self.0.pop_front()
+        self.batches.pop_front()
     }
 
     /// Removes the batch with this number. O(1) at the front.
     pub fn remove(&mut self, number: u64) -> Option<Batch> {
-        let index = self.0.iter().position(|batch| batch.number == number)?;
-        self.0.remove(index)
+        let index = self
+            .batches
+            .iter()
+            .position(|batch| batch.number == number)?;
+        self.batches.remove(index)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.batches.is_empty()
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Batch> {
-        self.0.iter_mut()
+        self.batches.iter_mut()
     }
 
     /// The number of commands in the waiting batches.
     pub fn commands_waiting(&self) -> usize {
         let waiting = self
-            .0
+            .batches
             .iter()
             .filter(|batch| batch.state == BatchState::Waiting);
         waiting.map(|batch| batch.local.callers.len()).sum()
@@ -156,7 +225,7 @@ impl Queue {
 
     /// The size of the largest batch if it exceeds `REPLICATE_BYTES_MAX`, otherwise 0.
     pub fn largest_bytes(&self) -> usize {
-        let bytes = self.0.iter().map(Batch::bytes);
+        let bytes = self.batches.iter().map(Batch::bytes);
         bytes
             .filter(|bytes| *bytes > REPLICATE_BYTES_MAX)
             .max()
@@ -167,12 +236,12 @@ impl Queue {
     /// batch that is in doubt or was sent by another route, which must complete first.
     pub fn next_run(&self, target: RunTarget, bytes_max: usize, batches_max: usize) -> BatchRun {
         let mut run = BatchRun::default();
-        for (index, batch) in self.0.iter().enumerate() {
+        for (index, batch) in self.batches.iter().enumerate() {
             match (batch.state, target) {
                 (BatchState::Reads { .. }, _) => {}
                 (BatchState::Waiting, _) => {
                     // The leader accepts or rejects a call as a whole.
-                    let first = self.0.get(run.range.start);
+                    let first = self.batches.get(run.range.start);
                     let same_level = first.is_none_or(|first| first.local.all == batch.local.all);
                     if run.batches > 0 && target == RunTarget::Leader && !same_level {
                         break;
@@ -197,15 +266,47 @@ impl Queue {
     }
 
     /// The batches of a run that still wait.
-    pub fn waiting_in(&mut self, run: &BatchRun) -> impl Iterator<Item = &mut Batch> {
-        self.0
+    fn waiting_in(&mut self, run: &BatchRun) -> impl Iterator<Item = &mut Batch> {
+        self.batches
             .range_mut(run.range.clone())
             .filter(|batch| batch.state == BatchState::Waiting)
     }
 
-    /// Appends the batches of a run under the id `node`. Returns whether any needs a sync, and whether any needs all
-    /// voters.
-    pub fn write(&mut self, run: &BatchRun, node: u64, writer: &mut EntryWriter) -> (bool, bool) {
+    /// Asserts that `run` overtakes no write that waits, is in doubt or is proxied.
+    fn assert_in_order(&self, run: &BatchRun) {
+        for (index, batch) in self.batches.iter().enumerate().take(run.range.end) {
+            let is_overtaken = match batch.state {
+                BatchState::Waiting => index < run.range.start,
+                BatchState::InDoubt { .. } | BatchState::Proxied { .. } => true,
+                _ => false,
+            };
+            assert!(!is_overtaken, "batches must be sent in queue order");
+        }
+    }
+
+    /// Turns the buffer of a run's only batch into the entry `tag`. Returns the entry, and whether it needs a sync.
+    pub fn seal_single(
+        &mut self,
+        run: &BatchRun,
+        tag: u64,
+        now_ms: u64,
+        seed: u64,
+    ) -> Option<(Bytes, bool)> {
+        self.assert_in_order(run);
+        let node = self.node;
+        let batch = self.waiting_in(run).next()?;
+        let number = batch.number;
+        let id = BatchId { node, number };
+        let payload = entry::seal_one(batch.take_commands(), id, now_ms, seed);
+        let commands = HEAD_BYTES..payload.len();
+        batch.mark_sent(payload.clone(), commands, BatchState::Proposed(tag));
+        Some((payload, batch.sync))
+    }
+
+    /// Appends the batches of a run. Returns whether any needs a sync, and whether any needs all voters.
+    pub fn write(&mut self, run: &BatchRun, writer: &mut EntryWriter) -> (bool, bool) {
+        self.assert_in_order(run);
+        let node = self.node;
         let (mut sync, mut all) = (false, false);
         for batch in self.waiting_in(run) {
             let number = batch.number;
@@ -233,7 +334,7 @@ impl Queue {
 
     /// Passes the batches of a permanently rejected call to `refused`. Their reads keep their queue positions.
     pub fn refuse_writes(&mut self, call: u64, mut refused: impl FnMut(Arc<BatchOrigin>)) {
-        for batch in &mut self.0 {
+        for batch in &mut self.batches {
             if matches!(batch.state, BatchState::Forwarded { call: one, .. } if one == call) {
                 refused(batch.local.clone());
                 batch.local = Arc::new(batch.local.only_reads());
@@ -245,7 +346,7 @@ impl Queue {
             }
         }
         let is_empty = |batch: &Batch| batch.is_reads() && batch.local.callers.is_empty();
-        self.0.retain(|batch| !is_empty(batch));
+        self.batches.retain(|batch| !is_empty(batch));
     }
 
     /// Removes and returns the committed batch `number`. Also removes the read-only batches ahead of it, and passes
@@ -255,43 +356,46 @@ impl Queue {
         number: u64,
         mut reads: impl FnMut(Arc<BatchOrigin>),
     ) -> Option<Arc<BatchOrigin>> {
-        let index = self.0.iter().position(|batch| batch.number == number)?;
+        let index = self
+            .batches
+            .iter()
+            .position(|batch| batch.number == number)?;
         let mut others = Vec::new();
         let mut found = None;
-        for batch in self.0.drain(..=index) {
+        for batch in self.batches.drain(..=index) {
             if batch.number == number {
                 found = Some(batch.local);
             } else if batch.is_reads() {
-                reads(batch.local);
+                reads(batch.into_reads());
             } else {
                 others.push(batch);
             }
         }
         for batch in others.into_iter().rev() {
-            self.0.push_front(batch);
+            self.batches.push_front(batch);
         }
         found
     }
 
     /// Pops the front batch if it is read-only and may run at log index `applied`.
     pub fn pop_reads(&mut self, is_standalone: bool, applied: u64) -> Option<Arc<BatchOrigin>> {
-        let BatchState::Reads { index, .. } = self.0.front()?.state else {
+        let BatchState::Reads { index, .. } = self.batches.front()?.state else {
             return None;
         };
         if !is_standalone && index.is_none_or(|index| index > applied) {
             return None;
         }
-        self.0.pop_front().map(|batch| batch.local)
+        self.batches.pop_front().map(Batch::into_reads)
     }
 
     pub fn has_reads_without_round(&self) -> bool {
-        self.0
+        self.batches
             .iter()
             .any(|batch| matches!(batch.state, BatchState::Reads { round: None, .. }))
     }
 
     pub fn start_round(&mut self, number: u64) {
-        for batch in &mut self.0 {
+        for batch in &mut self.batches {
             if let BatchState::Reads { round, .. } = &mut batch.state {
                 round.get_or_insert(number);
             }
@@ -300,7 +404,7 @@ impl Queue {
 
     /// Assigns `read_index` to the round's reads. If it is `None`, they wait for another round.
     pub fn end_round(&mut self, number: u64, read_index: Option<u64>) {
-        for batch in &mut self.0 {
+        for batch in &mut self.batches {
             if let BatchState::Reads { round, index } = &mut batch.state
                 && *round == Some(number)
             {
@@ -315,7 +419,7 @@ impl Queue {
     /// All reads wait for a new round, also those that have an index: it may be that of an
     /// uncommitted entry, which the next leader's log does not reach.
     pub fn restart_reads(&mut self) {
-        for batch in &mut self.0 {
+        for batch in &mut self.batches {
             if let BatchState::Reads { round, index } = &mut batch.state {
                 (*round, *index) = (None, None);
             }
@@ -326,11 +430,11 @@ impl Queue {
     /// Returns whether there were any.
     pub fn resolve_in_doubt(&mut self, term: u64) -> bool {
         let mut any = false;
-        for batch in &mut self.0 {
+        for batch in &mut self.batches {
             if let BatchState::InDoubt { term: sent_term } = batch.state
                 && sent_term < term
             {
-                batch.requeue();
+                batch.mark_unsent();
                 any = true;
             }
         }
@@ -339,10 +443,10 @@ impl Queue {
 
     /// Removes every batch that is proposed, forwarded or in doubt.
     pub fn take_sent(&mut self, mut sent: impl FnMut(Batch)) {
-        for batch in std::mem::take(&mut self.0) {
+        for batch in std::mem::take(&mut self.batches) {
             match batch.state {
                 BatchState::Waiting | BatchState::Reads { .. } | BatchState::Proxied { .. } => {
-                    self.0.push_back(batch)
+                    self.batches.push_back(batch)
                 }
                 BatchState::Proposed(_)
                 | BatchState::Forwarded { .. }
@@ -353,14 +457,14 @@ impl Queue {
 
     /// Removes the batches that have timed out, and passes them to `expired`.
     pub fn expire(&mut self, is_due: impl Fn(&Batch) -> bool, mut expired: impl FnMut(Batch)) {
-        if !self.0.iter().any(&is_due) {
+        if !self.batches.iter().any(&is_due) {
             return;
         }
-        for batch in std::mem::take(&mut self.0) {
+        for batch in std::mem::take(&mut self.batches) {
             if is_due(&batch) {
                 expired(batch);
             } else {
-                self.0.push_back(batch);
+                self.batches.push_back(batch);
             }
         }
     }

@@ -17,24 +17,30 @@
 //!   enough. Reads after a proxied batch use a read index that was requested after its response.
 //! - Timeouts use the steady clock, so setting the time does not affect them. An entry's timestamp is Unix time.
 //!
-//! Not done here: exchanges between nodes (`forward` tracks their state, `rpc` makes the calls).
+//! `queue` asserts the order of sending, the rule for batches in doubt, and that no write bypasses the log. The order
+//! of committed entries is not asserted, because they come from the disk and from peers.
+//!
+//! This file passes events between the parts, each of which has private state: `batching` builds entries, `proposals`
+//! paces them, `forward` and `proxy` prepare calls to the leader, `read_index` runs the rounds for reads, `timeouts`
+//! fails late batches, and `output` queues the results.
+//!
+//! Not done here: the calls between nodes (`cluster::rpc`).
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::rc::Rc;
+use std::cell::{RefCell, RefMut};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::base::clock;
+use crate::base::config::Durability;
 use crate::base::error::Unavailable;
-use crate::base::limits::{DELIVERIES_WAITING_MAX, FORWARD_RETRY_MS, UNSYNCED_GRACE_MS};
+use crate::base::limits::FORWARD_RETRY_MS;
 use crate::command::group_split::{ACQUIRE, RELEASE};
 use crate::command::handover::{AWAIT, FREEZE};
 use crate::command::lua;
 use crate::command::{Rng, mutation};
-use crate::data::keyspace::OrderSlice;
+use crate::data::keyspace::{OrderSlice, Victims};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::raft::{Split, group_of};
 use crate::rt::Parker;
@@ -42,125 +48,90 @@ use crate::shard::{BatchOrigin, Delivery, Part};
 use crate::storage::checkpoint::{ChunkSink, SnapshotReader};
 use crate::storage::log::Position;
 
-use super::batching::count_requests;
+use super::batching::{Batcher, BuiltEntry, EntryContext, count_requests};
 use super::entry;
 use super::eviction::Eviction;
-use super::forward::{ForwardResponder, ForwardState, ForwardedBatch, SequencerCounts};
+use super::forward::{BatchForwarder, ForwardCall, ForwardReply, ForwardedBatch};
 use super::gate::Gate;
-use super::group_commit::GroupCommit;
 use super::leader_clock::LeaderClock;
+pub use super::output::Outgoing;
+use super::output::Output;
+use super::proposals::{Proposal, Proposals};
 use super::proxied::ProxiedClients;
-use super::proxy::{ProxyReplies, Proxying};
+use super::proxy::{Proxy, ProxyCall, must_proxy};
 use super::queue::{Batch, BatchData, BatchState, Queue};
+use super::read_index::ReadRounds;
+use super::remote::{Executed, Outcome};
 use super::submission::Submission;
+use super::timeouts::Timeouts;
+
+#[cfg(test)]
+mod model_tests;
+#[cfg(test)]
+mod tests;
 
 /// Batches in, deliveries out. Lives on the Raft core; the group's applier and the core's main
 /// task share it.
 pub struct Sequencer {
-    pub state: RefCell<State>,
-    pub parker: Parker,
+    state: RefCell<State>,
+    parker: Parker,
     /// Clients of other nodes.
-    pub proxied: ProxiedClients,
+    proxied: ProxiedClients,
 }
 
-pub struct State {
-    pub node: u64,
-    /// This node's pending batches, in order.
-    pub queue: Queue,
-    /// Batches from other nodes, for the next entry.
-    pub forwarded: VecDeque<ForwardedBatch>,
-    /// Forwarded batches take priority in the next entry, if they and the local ones do not both fit.
-    pub forwarded_first: bool,
-    /// Entries proposed here, in order.
-    pub proposals: VecDeque<Proposal>,
-    /// The forward call that is in flight or ready to be sent.
-    pub forward: ForwardState,
-    pub proxying: Option<Proxying>,
-    /// The number and start time of the read index round in flight.
-    pub read_round: Option<(u64, u64)>,
-    /// `(fresh_as_of_ms, pending_ms, pending_read_index)`: the delivered state is current as of the first time, and as
-    /// of the second once the index is delivered.
-    pub freshness: (u64, u64, u64),
-    /// When to retry after a rejected batch. `round_after_ms` is the same for a failed read index round.
-    pub send_after_ms: u64,
-    pub round_after_ms: u64,
-    /// The time of the last poll.
-    pub polled_ms: u64,
-    /// The entry in flight is written locally, so the next may be proposed while it is replicated and applied.
-    pub is_write_done: bool,
-    pub group_commit: GroupCommit,
-    /// Whether to pipeline entries to a distant quorum. Off in tests, because it depends on timing.
-    pub pipelines: bool,
-    /// The log's last index when the latest entry was proposed, while entries are pipelined.
-    pub proposed_after: u64,
-    /// The next entry waits for more commands until then.
-    pub collects_until: Option<Instant>,
-    /// The state has changed since the last [`Sequencer::propose`].
-    pub needs_poll: bool,
-    pub raft_status: RaftStatus,
-    /// When `raft_status` was last refreshed; 0 forces a refresh.
-    pub status_polled_ms: u64,
-    pub next_tag: u64,
-    pub next_number: u64,
-    pub next_delivery: u64,
+struct State {
+    queue: Queue,
+    batcher: Batcher,
+    proposals: Proposals,
+    forwarder: BatchForwarder,
+    proxy: Proxy,
+    read_rounds: ReadRounds,
+    timeouts: Timeouts,
+    eviction: Eviction,
+    leader_clock: LeaderClock,
+    gate: Gate,
+    applied: Applied,
+    output: Output,
+    raft_status: RaftStatus,
+    /// Set while this node cannot serve requests that need a current log or state.
+    degraded: Option<Unavailable>,
+    schedule: Schedule,
+    rng: Rng,
+    counts: SequencerCounts,
+}
+
+/// How far the log has been applied.
+#[derive(Default)]
+struct Applied {
     /// Log position of the last entry delivered.
-    pub position: Position,
-    /// The index of the last applied fragment of a large entry. `fragment_ms` is when it was applied.
-    pub(super) fragment_index: u64,
-    pub fragment_ms: u64,
-    /// When timeouts were last checked.
-    pub ticked_ms: u64,
-    /// When the leader was last asked whether it runs a long script, and until when it counts as busy.
-    pub leader_polled_ms: u64,
-    pub leader_busy_until_ms: u64,
-    pub rng: Rng,
-    /// For the main task to send: deliveries to every shard, refusals to the core they came from.
-    pub outgoing: VecDeque<Outgoing>,
-    /// Batches that were applied and whose replies wait for every voter, with their entries.
-    awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
-    /// The slice whose digest the next entry requests.
-    pub digest_due: Option<OrderSlice>,
+    position: Position,
+    /// Index of the last applied fragment of a large entry.
+    fragment_index: u64,
     /// Index of the last entry that had batches.
     written_index: u64,
-    pub eviction: Eviction,
-    /// Set while this node cannot serve requests that need a current log or state.
-    pub degraded: Option<Unavailable>,
-    /// No leader can be elected, because a voter withholds its vote after a machine crash.
-    pub(super) are_votes_withheld: bool,
-    /// Until then, entries without a client's write are not synced.
-    pub(super) unsynced_until_ms: u64,
-    pub(super) leader_clock: LeaderClock,
-    pub counts: SequencerCounts,
-    pub(super) gate: Gate,
+    /// Batches whose replies wait for every voter, with their entries.
+    awaiting_all_voters: Vec<(Position, Arc<BatchOrigin>)>,
 }
 
-/// An entry proposed here.
-pub struct Proposal {
-    pub tag: u64,
-    pub term: u64,
-    pub responders: Vec<Rc<ForwardResponder>>,
+/// When to poll and to send.
+#[derive(Default)]
+struct Schedule {
+    /// The state has changed since the last poll.
+    needs_poll: bool,
+    polled_ms: u64,
+    /// When the Raft status was last refreshed; 0 forces a refresh.
+    status_polled_ms: u64,
+    /// When to retry after a rejected batch.
+    send_after_ms: u64,
 }
 
-/// The sequencer's output.
-pub enum Outgoing {
-    /// To the shards that need it.
-    Deliver(Arc<Delivery>),
-    /// To the core that the batch came from.
-    Refuse(Arc<BatchOrigin>, Unavailable),
-    /// To the batch's core: send the held replies. The flag is false if some voter has not acknowledged.
-    Release(Arc<BatchOrigin>, bool),
-    /// To the batch's core: the leader's replies to a proxied batch.
-    Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
-}
-
-/// Queues the outcome of a batch ahead of the deliveries that hold no batch of this node. A lagging node always has a
-/// full queue of those, and its clients would wait for the shards to apply them. This node's batches keep their order.
-pub(super) fn push_outcome(outgoing: &mut VecDeque<Outgoing>, outcome: Outgoing) {
-    let last_local = outgoing.iter().rposition(|queued| match queued {
-        Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
-        Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => true,
-    });
-    outgoing.insert(last_local.map_or(0, |index| index + 1), outcome);
+/// Counts forward calls sent, forwarded batches proposed, read index rounds and failed proposals.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SequencerCounts {
+    pub forwarded: u64,
+    pub accepted: u64,
+    pub rounds: u64,
+    pub failed: u64,
 }
 
 impl Sequencer {
@@ -187,11 +158,8 @@ impl Sequencer {
 
     pub fn on_log_write_done(&self) {
         let mut state = self.state.borrow_mut();
-        state.group_commit.written(Instant::now());
-        let is_standalone = state.raft_status.role == RaftRole::Standalone;
-        let may_follow = is_standalone || !state.group_commit.waits_for_commit();
-        state.is_write_done = may_follow && !state.proposals.is_empty();
-        state.needs_poll |= state.is_write_done;
+        let role = state.raft_status.role;
+        state.schedule.needs_poll |= state.proposals.on_log_write_done(role);
     }
 
     /// The group committed an entry.
@@ -231,7 +199,7 @@ impl Sequencer {
         if split.is_fork {
             state.leave_group();
         }
-        state.status_polled_ms = 0;
+        state.schedule.status_polled_ms = 0;
         // The command reads neither the time nor the seed.
         let now_ms = state.leader_clock.now_ms();
         state.committed(position, None, writer.seal(now_ms, 0));
@@ -242,12 +210,9 @@ impl Sequencer {
     /// Makes every shard capture its keyspace at the current position.
     pub fn capture(&self, sink: ChunkSink) {
         let mut state = self.state.borrow_mut();
-        state.deliver(None, Bytes::new(), Vec::new());
-        if let Some(Outgoing::Deliver(delivery)) = state.outgoing.back_mut()
-            && let Some(delivery) = Arc::get_mut(delivery)
-        {
-            delivery.capture = Some(sink);
-        }
+        let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
+        delivery.capture = Some(sink);
+        state.output.push_delivery(delivery);
         drop(state);
         self.parker.notify();
     }
@@ -256,18 +221,15 @@ impl Sequencer {
     /// delivered after it. A batch in flight may be among the skipped entries, so its outcome is uncertain.
     pub fn replace(&self, position: Position, reader: Arc<SnapshotReader>) {
         let mut state = self.state.borrow_mut();
-        if group_of(position.term) != group_of(state.position.term) {
+        if group_of(position.term) != group_of(state.applied.position.term) {
             state.leave_group();
         }
         state.skip_to(position);
-        state.deliver(None, Bytes::new(), Vec::new());
-        if let Some(Outgoing::Deliver(delivery)) = state.outgoing.back_mut()
-            && let Some(delivery) = Arc::get_mut(delivery)
-        {
-            delivery.replace = Some(reader);
-        }
+        let mut delivery = state.delivery(None, Bytes::new(), Vec::new());
+        delivery.replace = Some(reader);
+        state.output.push_delivery(delivery);
         state.deliver_reads();
-        state.needs_poll = true;
+        state.schedule.needs_poll = true;
         drop(state);
         self.parker.notify();
     }
@@ -275,33 +237,33 @@ impl Sequencer {
     /// Batches that were applied since the last call and whose replies wait for every voter, with
     /// their entries. To be followed by [`Sequencer::release`] for each.
     pub fn take_awaiting_all_voters(&self) -> Vec<(Position, Arc<BatchOrigin>)> {
-        std::mem::take(&mut self.state.borrow_mut().awaiting_all_voters)
+        std::mem::take(&mut self.state.borrow_mut().applied.awaiting_all_voters)
     }
 
     /// Releases a batch's held replies. Unless `is_acked` by all voters, its writes get an error instead.
     pub fn release(&self, local: Arc<BatchOrigin>, is_acked: bool) {
         let released = Outgoing::Release(local, is_acked);
-        push_outcome(&mut self.state.borrow_mut().outgoing, released);
+        self.state.borrow_mut().output.push_outcome(released);
         self.parker.notify();
     }
 
     /// Requests the digest of `slice` in the next entry, which is proposed even without batches.
     pub fn request_digest(&self, slice: OrderSlice) {
         let mut state = self.state.borrow_mut();
-        state.digest_due = Some(slice);
-        state.needs_poll = true;
+        state.batcher.request_digest(slice);
+        state.schedule.needs_poll = true;
         drop(state);
         self.parker.notify();
     }
 
     /// Index of the last entry with batches.
     pub fn written_index(&self) -> u64 {
-        self.state.borrow().written_index
+        self.state.borrow().applied.written_index
     }
 
     /// Whether the output queue is below its bound.
     pub fn has_capacity(&self) -> bool {
-        self.state.borrow().outgoing.len() < DELIVERIES_WAITING_MAX
+        self.state.borrow().output.has_capacity()
     }
 
     /// Handles a proposal that was rejected or whose outcome is unknown.
@@ -312,22 +274,26 @@ impl Sequencer {
 
     /// Records the degraded state and fails the batches that have timed out. Called about ten times a second.
     pub fn check_timeouts(&self, degraded: Option<Unavailable>, are_votes_withheld: bool) {
-        let mut state = self.state.borrow_mut();
-        (state.degraded, state.are_votes_withheld) = (degraded, are_votes_withheld);
+        let state = &mut *self.state.borrow_mut();
+        state.degraded = degraded;
+        let (timeouts, role) = (&mut state.timeouts, state.raft_status.role);
+        timeouts.set_votes_withheld(are_votes_withheld);
         let now_ms = clock::monotonic_ms();
-        state.discount_script_time(lua::is_busy(), now_ms);
+        timeouts.discount_script_time(&mut state.queue, role, lua::is_busy(), now_ms);
         state.check_timeouts(now_ms);
     }
 
     /// The next thing for the main task to send.
     pub fn next_outgoing(&self) -> Option<Outgoing> {
-        self.state.borrow_mut().outgoing.pop_front()
+        self.state.borrow_mut().output.pop()
     }
 
     /// Whether something waits to be sent or could be proposed.
     pub fn has_work(&self) -> bool {
         let state = self.state.borrow();
-        !state.outgoing.is_empty() || state.needs_poll || state.is_commit_delay_over()
+        !state.output.is_empty()
+            || state.schedule.needs_poll
+            || state.proposals.is_commit_delay_over()
     }
 
     /// Whether a proposal is in flight.
@@ -337,13 +303,13 @@ impl Sequencer {
 
     /// Log position of the last entry delivered.
     pub fn position(&self) -> Position {
-        self.state.borrow().position
+        self.state.borrow().applied.position
     }
 
     /// The last polled Raft status, and the time as of which the delivered state is current (0 if unknown).
     pub fn raft_status(&self) -> (RaftStatus, u64) {
         let state = self.state.borrow();
-        (state.raft_status, state.freshness.0)
+        (state.raft_status, state.read_rounds.fresh_as_of_ms())
     }
 
     pub fn counts(&self) -> SequencerCounts {
@@ -353,78 +319,165 @@ impl Sequencer {
     /// Starts after the checkpoint at `position`.
     pub fn start_at(&self, position: Position) {
         let mut state = self.state.borrow_mut();
-        state.position = position;
+        state.applied.position = position;
         state.resolve_in_doubt(position.term);
+    }
+
+    /// Queues a batch that another node has forwarded.
+    pub fn submit_forwarded(&self, mut batch: ForwardedBatch) {
+        // A follower that has just restarted may not have applied the minimum yet.
+        batch.sync |= self.min_durability() >= Durability::High;
+        self.state.borrow_mut().submit_forwarded(batch);
+        self.parker.notify();
+    }
+
+    /// Refuses the batches of these nodes that are not proposed yet.
+    pub fn reject_forwarded_from(&self, nodes: &[u64]) {
+        let batcher = &mut self.state.borrow_mut().batcher;
+        batcher.reject_forwarded(|node| nodes.contains(&node));
+    }
+
+    /// Takes the forward call that is ready to be sent.
+    pub fn take_forward(&self) -> Option<ForwardCall> {
+        self.state.borrow_mut().take_forward()
+    }
+
+    pub fn on_forward_done(&self, call: u64, outcome: Outcome<ForwardReply>) {
+        self.state
+            .borrow_mut()
+            .on_forward_done(call, outcome, clock::monotonic_ms());
+        self.parker.notify();
+    }
+
+    /// Starts a read index round, if reads need one and none is in flight.
+    pub fn start_read_round(&self) -> Option<u64> {
+        self.state
+            .borrow_mut()
+            .start_read_round(clock::monotonic_ms())
+    }
+
+    /// Completes a round. Its reads may run once `index` is applied; `None` means that it failed.
+    pub fn on_read_round_done(&self, round: u64, index: Option<u64>) {
+        self.state
+            .borrow_mut()
+            .on_read_round_done(round, index, clock::monotonic_ms());
+        self.parker.notify();
+    }
+
+    /// Takes the proxy call that is ready to be sent.
+    pub fn take_proxy_call(&self) -> Option<ProxyCall> {
+        self.state.borrow_mut().proxy.take_call()
+    }
+
+    pub fn on_proxy_done(&self, call: u64, outcome: Outcome<Executed>) {
+        let now_ms = clock::monotonic_ms();
+        self.state.borrow_mut().on_proxy_done(call, outcome, now_ms);
+        self.parker.notify();
+    }
+
+    /// Returns the leader if it is time to ask whether it runs a long script.
+    pub fn leader_to_poll(&self) -> Option<u64> {
+        let state = &mut *self.state.borrow_mut();
+        let (role, now_ms) = (state.raft_status.role, clock::monotonic_ms());
+        state.timeouts.leader_to_poll(&state.queue, role, now_ms)
+    }
+
+    /// Records that the leader runs a long script.
+    pub fn on_leader_busy(&self) {
+        let now_ms = clock::monotonic_ms();
+        self.state.borrow_mut().timeouts.on_leader_busy(now_ms);
+    }
+
+    /// The longest that the next entry still waits for more commands.
+    pub fn commit_delay(&self) -> Option<Duration> {
+        self.state.borrow().proposals.commit_delay()
+    }
+
+    pub fn set_gate(&self, gate: Gate) {
+        let mut state = self.state.borrow_mut();
+        if std::mem::replace(&mut state.gate, gate) != gate {
+            state.deliver_reads();
+            state.schedule.needs_poll = true;
+            self.parker.notify();
+        }
+    }
+
+    /// The bytes of candidates to request from the shards, if a search is due. Follow with
+    /// [`Sequencer::start_victim_search`].
+    #[inline]
+    pub fn victim_bytes_wanted(&self) -> Option<u64> {
+        let mut state = self.state.borrow_mut();
+        state.schedule.needs_poll |= state.eviction.is_due();
+        state.eviction.bytes_wanted(clock::monotonic_ms)
+    }
+
+    /// Records that a search has started on `shards` shards.
+    pub fn start_victim_search(&self, shards: usize) {
+        self.state.borrow_mut().eviction.start_search(shards);
+    }
+
+    /// Adds a shard's candidates, which the next entries evict as needed.
+    pub fn add_victims(&self, victims: Victims) {
+        let mut state = self.state.borrow_mut();
+        state.eviction.add(victims, clock::monotonic_ms());
+        state.schedule.needs_poll |= state.eviction.is_due();
+    }
+
+    /// The Raft core's parker.
+    pub fn parker(&self) -> &Parker {
+        &self.parker
+    }
+
+    pub(super) fn proxied(&self) -> &ProxiedClients {
+        &self.proxied
+    }
+
+    pub(super) fn eviction(&self) -> RefMut<'_, Eviction> {
+        RefMut::map(self.state.borrow_mut(), |state| &mut state.eviction)
+    }
+
+    pub(super) fn leader_clock(&self) -> RefMut<'_, LeaderClock> {
+        RefMut::map(self.state.borrow_mut(), |state| &mut state.leader_clock)
     }
 }
 
 impl State {
-    pub fn new(node: u64) -> Self {
+    fn new(node: u64) -> Self {
         State {
-            node,
-            queue: Queue::default(),
-            forwarded: VecDeque::new(),
-            forwarded_first: false,
-            proposals: VecDeque::new(),
-            forward: ForwardState::Idle,
-            proxying: None,
-            read_round: None,
-            freshness: (0, 0, u64::MAX),
-            send_after_ms: 0,
-            round_after_ms: 0,
-            polled_ms: 0,
-            is_write_done: false,
-            group_commit: GroupCommit::default(),
-            pipelines: true,
-            proposed_after: 0,
-            collects_until: None,
-            gate: Gate::Open,
-            needs_poll: false,
-            raft_status: RaftStatus::default(),
-            status_polled_ms: 0,
-            next_tag: 0,
-            // A random start avoids the numbers of earlier runs without relying on the clock.
-            next_number: rand::random::<u64>() >> 1,
-            next_delivery: 1,
-            position: Position::default(),
-            fragment_index: 0,
-            fragment_ms: 0,
-            ticked_ms: 0,
-            leader_polled_ms: 0,
-            leader_busy_until_ms: 0,
-            rng: Rng::new(clock::now_us()),
-            outgoing: VecDeque::new(),
-            awaiting_all_voters: Vec::new(),
-            digest_due: None,
-            written_index: 0,
+            queue: Queue::new(node),
+            batcher: Batcher::default(),
+            proposals: Proposals::default(),
+            forwarder: BatchForwarder::default(),
+            proxy: Proxy::default(),
+            read_rounds: ReadRounds::default(),
+            timeouts: Timeouts::default(),
             eviction: Eviction::default(),
-            degraded: None,
-            are_votes_withheld: false,
-            unsynced_until_ms: 0,
             leader_clock: LeaderClock::default(),
+            applied: Applied::default(),
+            output: Output::default(),
+            raft_status: RaftStatus::default(),
+            schedule: Schedule::default(),
             counts: SequencerCounts::default(),
+            gate: Gate::Open,
+            degraded: None,
+            rng: Rng::new(clock::now_us()),
         }
     }
 
     /// For tests, whose pauses would look like network latency.
     #[cfg(test)]
-    pub fn unpipelined(node: u64) -> Self {
+    fn unpipelined(node: u64) -> Self {
         State {
-            pipelines: false,
+            proposals: Proposals::unpipelined(),
             ..State::new(node)
         }
     }
 
-    pub fn allocate_number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number
-    }
-
-    pub fn submit(&mut self, mut submission: Submission, now_ms: u64) {
+    fn submit(&mut self, mut submission: Submission, now_ms: u64) {
         if submission.is_immediate {
-            return self.deliver(None, Bytes::new(), vec![reads_part(submission.local)]);
+            return self.deliver_without_entry(vec![reads_part(Arc::new(submission.local))]);
         }
-        let number = self.allocate_number();
+        let number = self.queue.allocate_number();
         let state = if submission.commands.is_empty() {
             BatchState::Reads {
                 round: None,
@@ -433,13 +486,7 @@ impl State {
         } else {
             BatchState::Waiting
         };
-        if !submission.sync && !submission.commands.is_empty() {
-            match submission.is_internal() {
-                true => submission.sync = self.syncs_internal(now_ms),
-                false => self.unsynced_until_ms = now_ms + UNSYNCED_GRACE_MS,
-            }
-            submission.local.sync = submission.sync;
-        }
+        self.batcher.decide_sync(&mut submission, now_ms);
         self.queue.push(Batch {
             number,
             data: BatchData::Commands(submission.commands),
@@ -449,16 +496,10 @@ impl State {
             script_wait_ms: 0,
             state,
         });
-        self.needs_poll = true;
+        self.schedule.needs_poll = true;
     }
 
-    /// Whether an entry without a client's write is synced. If it were not, a machine crash could lose it after
-    /// another node has applied it, and the node could not vote after its reboot.
-    pub(super) fn syncs_internal(&self, now_ms: u64) -> bool {
-        now_ms >= self.unsynced_until_ms
-    }
-
-    pub fn set_raft_status(&mut self, raft_status: RaftStatus) {
+    fn set_raft_status(&mut self, raft_status: RaftStatus) {
         if self.raft_status != raft_status {
             if raft_status.term > self.raft_status.term {
                 self.on_new_term();
@@ -470,22 +511,23 @@ impl State {
             }
             self.raft_status = raft_status;
             self.eviction.clear_candidates();
-            self.needs_poll = true;
-            self.send_after_ms = 0;
-            self.round_after_ms = 0;
+            self.schedule.needs_poll = true;
+            self.schedule.send_after_ms = 0;
+            self.read_rounds.clear_backoff();
         }
     }
 
-    pub fn poll(&mut self, group: &impl Proposer, now_ms: u64) -> bool {
-        self.polled_ms = now_ms;
-        if self.status_polled_ms != now_ms {
-            self.status_polled_ms = now_ms;
+    fn poll(&mut self, group: &impl Proposer, now_ms: u64) -> bool {
+        self.schedule.polled_ms = now_ms;
+        if self.schedule.status_polled_ms != now_ms {
+            self.schedule.status_polled_ms = now_ms;
             self.set_raft_status(group.raft_status());
         }
-        if !std::mem::take(&mut self.needs_poll) && !self.is_commit_delay_over() {
+        if !std::mem::take(&mut self.schedule.needs_poll) && !self.proposals.is_commit_delay_over()
+        {
             return false;
         }
-        self.collects_until = None;
+        self.proposals.clear_commit_delay();
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let proposed = if is_standalone && matches!(self.degraded, Some(Unavailable::DiskFull(_))) {
             // Keep batches out of the log's queue, so that their rejection is certain.
@@ -493,7 +535,7 @@ impl State {
         } else if self.raft_status.leads() || self.raft_status.role == RaftRole::Down {
             self.propose(group)
         } else {
-            self.reject_forwarded();
+            self.batcher.reject_forwarded(|_| true);
             self.prepare_forward(now_ms);
             false
         };
@@ -501,7 +543,58 @@ impl State {
         proposed
     }
 
-    pub fn committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
+    /// Builds and proposes entries up to the limit in flight. Returns whether the group accepted any.
+    fn propose(&mut self, group: &impl Proposer) -> bool {
+        if self.schedule.polled_ms < self.schedule.send_after_ms {
+            // Backing off, for example during a leadership transfer. The next tick retries at the latest.
+            return false;
+        }
+        let status = self.raft_status;
+        let waiting = || self.batcher.commands_waiting(&self.queue);
+        if self.proposals.should_delay(status.role, waiting) {
+            return false;
+        }
+        let mut proposed = false;
+        while self.output.has_capacity() {
+            let waiting = || self.batcher.commands_waiting(&self.queue);
+            if !self.proposals.may_propose(group, status.role, waiting) {
+                break;
+            }
+            let tag = self.proposals.next_tag();
+            let Some(entry) = self.build_entry(tag) else {
+                break;
+            };
+            self.counts.accepted += entry.responders.len() as u64;
+            self.proposals
+                .start(group, status, entry.sync, entry.responders);
+            if let Err(reason) = group.propose(status.term, tag, entry.payload, entry.sync) {
+                self.failed(tag, &reason);
+                break;
+            }
+            proposed = true;
+        }
+        proposed
+    }
+
+    fn build_entry(&mut self, tag: u64) -> Option<BuiltEntry> {
+        let context = EntryContext {
+            tag,
+            term: self.raft_status.term,
+            seed: self.rng.number(),
+            polled_ms: self.schedule.polled_ms,
+            is_held: self.is_held(),
+        };
+        self.batcher
+            .build_entry(&mut self.queue, &mut self.eviction, context)
+    }
+
+    #[inline]
+    fn is_held(&self) -> bool {
+        let term = self.raft_status.term.max(self.applied.position.term);
+        self.gate.holds(term)
+    }
+
+    fn committed(&mut self, position: Position, tag: Option<u64>, payload: Bytes) {
         let (mut parts, mut digest, mut answered) = (Vec::new(), None, 0);
         match entry::parts(&payload) {
             Some(found) => {
@@ -511,13 +604,13 @@ impl State {
                         digest = OrderSlice::of_code(id.number);
                         continue;
                     }
-                    let local = if id.node == self.node {
-                        let on_reads = |local| parts.push(reads_part_of(local));
+                    let local = if id.node == self.queue.node() {
+                        let on_reads = |local| parts.push(reads_part(local));
                         let local = self.queue.take(id.number, on_reads);
                         answered += local.as_ref().map_or(0, |local| local.callers.len());
                         let awaiting = local.iter().filter(|local| local.all);
                         let awaiting = awaiting.map(|local| (position, local.clone()));
-                        self.awaiting_all_voters.extend(awaiting);
+                        self.applied.awaiting_all_voters.extend(awaiting);
                         local
                     } else {
                         None
@@ -537,76 +630,66 @@ impl State {
                 .iter()
                 .for_each(|responder| responder.complete(Ok(())));
             if self.raft_status.role != RaftRole::Standalone {
-                let commands = answered + self.commands_waiting();
-                self.group_commit.collect(commands, Instant::now());
+                let commands = answered + self.batcher.commands_waiting(&self.queue);
+                self.proposals.collect(commands);
             }
         }
         if !parts.is_empty() {
-            self.written_index = position.index;
+            self.applied.written_index = position.index;
         }
-        self.deliver(Some(position), payload, parts);
-        if let Some(Outgoing::Deliver(delivery)) = self.outgoing.back_mut()
-            && let Some(delivery) = Arc::get_mut(delivery)
-        {
-            delivery.digest = digest;
-        }
+        let mut delivery = self.delivery(Some(position), payload, parts);
+        delivery.digest = digest;
+        self.output.push_delivery(delivery);
         self.resolve_in_doubt(position.term);
         self.deliver_reads();
-        self.needs_poll = true;
+        self.schedule.needs_poll = true;
     }
 
-    pub fn skipped(&mut self, position: Position) {
-        self.position = position;
-        self.status_polled_ms = 0;
+    fn skipped(&mut self, position: Position) {
+        self.applied.position = position;
+        self.schedule.status_polled_ms = 0;
         self.resolve_in_doubt(position.term);
         self.deliver_reads();
     }
 
-    /// The log continues as a new group's, for which the old group's read indexes are meaningless.
     fn leave_group(&mut self) {
-        (self.read_round, self.freshness) = (None, (0, 0, u64::MAX));
-        self.queue.restart_reads();
+        self.read_rounds.leave_group(&mut self.queue);
     }
 
     fn on_fragment(&mut self, position: Position, now_ms: u64) {
-        self.fragment_index = position.index;
-        self.fragment_ms = now_ms;
+        self.applied.fragment_index = position.index;
+        self.timeouts.on_fragment(now_ms);
         self.resolve_in_doubt(position.term);
         self.deliver_reads();
     }
 
     fn take_proposal(&mut self, tag: u64) -> Option<Proposal> {
-        let index = self.proposals.iter().position(|one| one.tag == tag)?;
-        self.is_write_done = false;
+        let proposal = self.proposals.take(tag)?;
         self.eviction.on_entry_done(tag);
-        self.group_commit.on_entry_done(tag, Instant::now());
-        self.proposals.remove(index)
+        Some(proposal)
     }
 
     /// Skips the entries up to `position`. Batches in flight may be among them, and fail as uncertain.
-    pub fn skip_to(&mut self, position: Position) {
-        self.position = position;
-        let outgoing = &mut self.outgoing;
-        self.queue.take_sent(|batch| {
-            let refused = Outgoing::Refuse(batch.local, Unavailable::Uncertain);
-            push_outcome(outgoing, refused);
-        });
+    fn skip_to(&mut self, position: Position) {
+        self.applied.position = position;
+        self.queue
+            .take_sent(|batch| self.output.refuse(batch.local, Unavailable::Uncertain));
     }
 
     /// Requeues the batches in doubt from before `term`, which cannot be in the log.
-    pub fn resolve_in_doubt(&mut self, term: u64) {
+    fn resolve_in_doubt(&mut self, term: u64) {
         if self.queue.resolve_in_doubt(term) {
-            self.needs_poll = true;
+            self.schedule.needs_poll = true;
         }
     }
 
-    pub fn failed(&mut self, tag: u64, reason: &Unavailable) {
+    fn failed(&mut self, tag: u64, reason: &Unavailable) {
         let Some(proposal) = self.take_proposal(tag) else {
             return;
         };
         self.counts.failed += 1;
-        self.needs_poll = true;
-        self.status_polled_ms = 0;
+        self.schedule.needs_poll = true;
+        self.schedule.status_polled_ms = 0;
         // A standalone node has no other leader that could resolve the doubt.
         let is_standalone =
             self.raft_status.role == RaftRole::Standalone && *reason == Unavailable::Uncertain;
@@ -624,11 +707,11 @@ impl State {
                 }
             }
         }
-        self.resolve_in_doubt(self.position.term);
+        self.resolve_in_doubt(self.applied.position.term);
         // Back off only if this node still leads. A new leader is tried at once.
         if reason.is_refusal() && self.raft_status.leads() && self.raft_status.term == proposal.term
         {
-            self.send_after_ms = self.polled_ms + FORWARD_RETRY_MS;
+            self.schedule.send_after_ms = self.schedule.polled_ms + FORWARD_RETRY_MS;
         }
         if stopped {
             self.refuse_all(reason);
@@ -638,34 +721,164 @@ impl State {
         }
         self.deliver_reads();
     }
-}
 
-impl State {
-    /// Delivers the reads at the front of the queue that may run.
-    pub fn deliver_reads(&mut self) {
-        let index = self.position.index.max(self.fragment_index);
-        if index >= self.freshness.2 {
-            self.freshness = (self.freshness.1, 0, u64::MAX);
+    fn submit_forwarded(&mut self, batch: ForwardedBatch) {
+        self.batcher.push_forwarded(batch, self.schedule.polled_ms);
+        self.schedule.needs_poll = true;
+    }
+
+    /// Builds a forward or proxy call from the waiting batches, if a leader is known and no such call is in flight.
+    fn prepare_forward(&mut self, now_ms: u64) {
+        // A witness stores no payloads, so it could never learn a batch's outcome.
+        if self.degraded == Some(Unavailable::Witness) {
+            return self.refuse_all(&Unavailable::Witness);
         }
+        let RaftStatus { term, role } = self.raft_status;
+        let RaftRole::Follower { leader } = role else {
+            return;
+        };
+        let proxies = must_proxy(role, self.degraded.as_ref());
+        let may_send = match proxies {
+            true => self.proxy.is_idle(),
+            false => self.forwarder.is_idle() && !self.is_held(),
+        };
+        if !may_send {
+            return;
+        }
+        if now_ms < self.schedule.send_after_ms {
+            // The next tick retries at the latest.
+            self.schedule.needs_poll = false;
+        } else if !proxies {
+            self.forwarder.prepare(&mut self.queue, leader, term);
+        } else if let Some(empty_call) = self.proxy.prepare(&mut self.queue, leader) {
+            self.on_proxy_done(empty_call, Outcome::Done(Executed::default()), now_ms);
+        }
+    }
+
+    fn take_forward(&mut self) -> Option<ForwardCall> {
+        let call = self.forwarder.take_call()?;
+        self.counts.forwarded += 1;
+        Some(call)
+    }
+
+    fn on_forward_done(&mut self, call: u64, outcome: Outcome<ForwardReply>, now_ms: u64) {
+        self.forwarder
+            .on_done(call, outcome, &mut self.queue, &mut self.output);
+        self.schedule.needs_poll = true;
+        if outcome != Outcome::Done(ForwardReply::Applied) {
+            self.schedule.status_polled_ms = 0;
+        }
+        if !matches!(outcome, Outcome::Done(_)) {
+            self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
+            self.resolve_in_doubt(self.applied.position.term);
+        }
+    }
+
+    fn on_proxy_done(&mut self, call: u64, outcome: Outcome<Executed>, now_ms: u64) {
+        let Some(call) = self.proxy.finish(call) else {
+            return;
+        };
+        self.schedule.needs_poll = true;
+        match outcome {
+            Outcome::Done(executed) if executed.replies.len() == call.commands_sent() => {
+                let reason = self.degraded.as_ref().unwrap_or(&Unavailable::Loading);
+                call.reply(executed, reason, &mut self.queue, &mut self.output);
+            }
+            _ => {
+                self.schedule.send_after_ms = now_ms + FORWARD_RETRY_MS;
+                let is_refused = matches!(outcome, Outcome::Refused);
+                call.retry_or_fail(is_refused, &mut self.queue, &mut self.output);
+            }
+        }
+    }
+
+    /// Stops waiting for the previous term's leader, which may hang. Batches sent to it are in doubt until the first
+    /// entry of a newer term is applied, and reads request a new index.
+    fn on_new_term(&mut self) {
+        self.forwarder.abandon(&mut self.queue);
+        // That entry may already be applied, and no other may follow soon.
+        self.resolve_in_doubt(self.applied.position.term);
+        self.read_rounds.restart(&mut self.queue);
+    }
+
+    fn start_read_round(&mut self, now_ms: u64) -> Option<u64> {
+        let role = self.raft_status.role;
+        let uses_rounds = matches!(role, RaftRole::Leader { .. } | RaftRole::Follower { .. });
+        if !uses_rounds || must_proxy(role, self.degraded.as_ref()) {
+            return None;
+        }
+        let round = self.read_rounds.start(&mut self.queue, now_ms)?;
+        self.counts.rounds += 1;
+        Some(round)
+    }
+
+    fn on_read_round_done(&mut self, round: u64, index: Option<u64>, now_ms: u64) {
+        self.read_rounds
+            .on_done(round, index, &mut self.queue, now_ms);
+        self.schedule.needs_poll = true;
+        self.deliver_reads();
+    }
+
+    fn check_timeouts(&mut self, now_ms: u64) {
+        // Poll at least once per tick, because a backoff may have ended.
+        self.schedule.needs_poll |= !self.queue.is_empty() || self.batcher.has_forwarded();
+        if let Some(call) = self.proxy.deposed_call(self.raft_status, now_ms) {
+            self.on_proxy_done(call, Outcome::Unknown, now_ms);
+        }
+        let (role, degraded) = (self.raft_status.role, self.degraded.as_ref());
+        if role == RaftRole::Standalone && degraded.is_none() {
+            return;
+        }
+        self.timeouts
+            .expire(&mut self.queue, &mut self.output, role, degraded, now_ms);
+        self.schedule.needs_poll |= self.proxy.drop_orphaned_call(&mut self.queue);
+        self.deliver_reads();
+    }
+
+    /// Fails every queued batch: unsent ones with `reason`, sent ones as uncertain.
+    fn refuse_all(&mut self, reason: &Unavailable) {
+        while let Some(batch) = self.queue.pop() {
+            let reason = match batch.state {
+                BatchState::Waiting | BatchState::Reads { .. } => reason.clone(),
+                _ => Unavailable::Uncertain,
+            };
+            self.output.refuse(batch.local, reason);
+        }
+    }
+
+    /// Delivers the reads at the front of the queue that may run.
+    fn deliver_reads(&mut self) {
+        let index = self.applied.position.index.max(self.applied.fragment_index);
+        self.read_rounds.on_delivered(index);
         if self.is_held() {
             return;
         }
         let is_standalone = self.raft_status.role == RaftRole::Standalone;
         let mut parts = Vec::new();
         while let Some(local) = self.queue.pop_reads(is_standalone, index) {
-            parts.push(reads_part_of(local));
+            parts.push(reads_part(local));
         }
         if !parts.is_empty() {
-            self.deliver(None, Bytes::new(), parts);
+            self.deliver_without_entry(parts);
         }
     }
 
-    /// Queues a delivery for the entry at `position`. A read-only delivery has none, and uses the leader's current
-    /// time.
-    pub(super) fn deliver(&mut self, position: Option<Position>, payload: Bytes, parts: Vec<Part>) {
+    fn deliver_without_entry(&mut self, reads: Vec<Part>) {
+        let delivery = self.delivery(None, Bytes::new(), reads);
+        self.output.push_delivery(delivery);
+    }
+
+    /// Advances to the entry at `position`, and builds its delivery. A read-only delivery has no position, and uses the
+    /// leader's current time.
+    fn delivery(
+        &mut self,
+        position: Option<Position>,
+        payload: Bytes,
+        parts: Vec<Part>,
+    ) -> Delivery {
         let (now_ms, seed) = match position {
             Some(position) => {
-                self.position = position;
+                self.applied.position = position;
                 let stamps = entry::time_and_seed(&payload);
                 if position.term == self.raft_status.term {
                     self.leader_clock.observe_entry(stamps.0);
@@ -674,12 +887,9 @@ impl State {
             }
             None => (self.leader_clock.now_ms(), self.rng.number()),
         };
-        let id = self.next_delivery;
-        self.next_delivery += 1;
-        let index = self.position.index;
-        let delivery = Delivery {
-            id,
-            index,
+        Delivery {
+            id: self.output.next_delivery_id(),
+            index: self.applied.position.index,
             now_ms,
             seed,
             payload,
@@ -687,16 +897,10 @@ impl State {
             capture: None,
             digest: None,
             replace: None,
-        };
-        self.outgoing
-            .push_back(Outgoing::Deliver(Arc::new(delivery)));
+        }
     }
 }
 
-pub(super) fn reads_part(local: BatchOrigin) -> Part {
-    reads_part_of(Arc::new(local))
-}
-
-pub(super) fn reads_part_of(local: Arc<BatchOrigin>) -> Part {
+fn reads_part(local: Arc<BatchOrigin>) -> Part {
     Part::new(0..0, Some(local))
 }

@@ -2,76 +2,100 @@
 
 use crate::base::error::Unavailable;
 use crate::base::limits::{
-    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_IN_DOUBT_GRACE_MS_MAX,
-    SCRIPT_POLL_LEADER_MS,
+    BATCH_TIMEOUT_MS, DEGRADED_TIMEOUT_MS, LARGE_VALUE_BYTES_PER_MS, SCRIPT_BUSY_MS,
+    SCRIPT_IN_DOUBT_GRACE_MS_MAX, SCRIPT_POLL_LEADER_MS,
 };
 use crate::node::raft_status::RaftRole;
 
-use super::queue::{Batch, BatchState};
-use super::sequencer::{Outgoing, State, push_outcome};
+use super::output::Output;
+use super::proxy::must_proxy;
+use super::queue::{Batch, BatchState, Queue};
 
 /// A gap between two ticks that is too long for an ordinary iteration.
 const PREEMPTED_MS: u64 = 1000;
 
-impl State {
-    /// Fails every queued batch: unsent ones with `reason`, sent ones as uncertain.
-    pub fn refuse_all(&mut self, reason: &Unavailable) {
-        while let Some(batch) = self.queue.pop() {
-            let reason = match batch.state {
-                BatchState::Waiting | BatchState::Reads { .. } => reason.clone(),
-                _ => Unavailable::Uncertain,
-            };
-            push_outcome(&mut self.outgoing, Outgoing::Refuse(batch.local, reason));
-        }
+/// Tracks the delays that extend timeouts: long scripts and large entries.
+#[derive(Default)]
+pub(super) struct Timeouts {
+    /// When timeouts were last checked.
+    ticked_ms: u64,
+    /// When the last fragment of a large entry was applied.
+    fragment_ms: u64,
+    /// When the leader was last asked whether it runs a long script.
+    leader_polled_ms: u64,
+    leader_busy_until_ms: u64,
+    /// No leader can be elected, because a voter withholds its vote after a machine crash.
+    are_votes_withheld: bool,
+}
+
+impl Timeouts {
+    pub fn on_fragment(&mut self, now_ms: u64) {
+        self.fragment_ms = now_ms;
+    }
+
+    pub fn on_leader_busy(&mut self, now_ms: u64) {
+        self.leader_busy_until_ms = now_ms + SCRIPT_BUSY_MS;
+    }
+
+    pub fn set_votes_withheld(&mut self, are_withheld: bool) {
+        self.are_votes_withheld = are_withheld;
     }
 
     /// Does not count the time since the last call toward timeouts if a long script ran here (`is_busy`) or on the
     /// leader, as long as there is a quorum. If the script has preempted this core, it does not count anyway.
-    pub fn discount_script_time(&mut self, is_busy: bool, now_ms: u64) {
+    pub fn discount_script_time(
+        &mut self,
+        queue: &mut Queue,
+        role: RaftRole,
+        is_busy: bool,
+        now_ms: u64,
+    ) {
         let elapsed_ms = now_ms - std::mem::replace(&mut self.ticked_ms, now_ms);
-        let is_script_wait = match self.raft_status.role {
+        let is_script_wait = match role {
             RaftRole::Follower { .. } => is_busy || now_ms < self.leader_busy_until_ms,
             RaftRole::Leader { has_quorum: true } => is_busy,
             _ => is_busy && elapsed_ms > PREEMPTED_MS,
         };
-        for batch in self.queue.iter_mut().filter(|_| is_script_wait) {
+        for batch in queue.iter_mut().filter(|_| is_script_wait) {
             batch.script_wait_ms += elapsed_ms.min(now_ms.saturating_sub(batch.submitted_ms));
         }
     }
 
     /// Returns the leader once a request has waited long enough to check whether a script delays it.
-    pub fn leader_to_poll(&mut self, now_ms: u64) -> Option<u64> {
-        let RaftRole::Follower { leader } = self.raft_status.role else {
+    pub fn leader_to_poll(&mut self, queue: &Queue, role: RaftRole, now_ms: u64) -> Option<u64> {
+        let RaftRole::Follower { leader } = role else {
             return None;
         };
-        let oldest_ms = self.queue.iter_mut().next()?.submitted_ms;
+        let oldest_ms = queue.front()?.submitted_ms;
         let is_due = now_ms >= oldest_ms.max(self.leader_polled_ms) + SCRIPT_POLL_LEADER_MS;
         is_due.then(|| self.leader_polled_ms = now_ms)?;
         Some(leader)
     }
 
-    pub fn check_timeouts(&mut self, now_ms: u64) {
-        // Poll at least once per tick, because a backoff may have ended.
-        self.needs_poll |= !self.queue.is_empty() || !self.forwarded.is_empty();
-        self.abandon_deposed_proxy(now_ms);
-        if self.raft_status.role == RaftRole::Standalone && self.degraded.is_none() {
-            return;
-        }
-        let unsent_timeout_ms = match &self.degraded {
+    /// Fails the batches that have timed out.
+    pub fn expire(
+        &self,
+        queue: &mut Queue,
+        output: &mut Output,
+        role: RaftRole,
+        degraded: Option<&Unavailable>,
+        now_ms: u64,
+    ) {
+        let unsent_timeout_ms = match degraded {
             None => BATCH_TIMEOUT_MS,
             Some(Unavailable::Poisoned(_)) => 0,
-            Some(_) if self.must_proxy() => BATCH_TIMEOUT_MS,
+            Some(_) if must_proxy(role, degraded) => BATCH_TIMEOUT_MS,
             Some(_) => DEGRADED_TIMEOUT_MS,
         };
         // With a full disk, the log will not report the outcome.
-        let sent_timeout_ms = match &self.degraded {
+        let sent_timeout_ms = match degraded {
             Some(Unavailable::DiskFull(_)) => DEGRADED_TIMEOUT_MS,
             _ => BATCH_TIMEOUT_MS,
         };
         // A large batch needs extra time, and so do those queued after it.
-        let transfer_ms = match self.raft_status.role {
+        let transfer_ms = match role {
             RaftRole::Leaderless | RaftRole::Down => 0,
-            _ => self.queue.largest_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
+            _ => queue.largest_bytes() as u64 / LARGE_VALUE_BYTES_PER_MS,
         };
         let since_ms = self.fragment_ms;
         let is_due = |batch: &Batch| {
@@ -94,17 +118,13 @@ impl State {
             true => Unavailable::VotesWithheld,
             false => Unavailable::NoLeader,
         };
-        let (outgoing, degraded) = (&mut self.outgoing, &self.degraded);
-        self.queue.expire(is_due, |batch| {
+        queue.expire(is_due, |batch| {
             let had_no_effect = batch.is_unsent() || batch.commands().is_empty();
             let reason = match had_no_effect {
-                true => degraded.clone().unwrap_or_else(|| no_leader.clone()),
+                true => degraded.cloned().unwrap_or_else(|| no_leader.clone()),
                 false => Unavailable::Uncertain,
             };
-            // Queue the error first, so that slow deliveries do not delay it.
-            outgoing.push_front(Outgoing::Refuse(batch.local, reason));
+            output.refuse_first(batch.local, reason);
         });
-        self.drop_orphaned_proxy_call();
-        self.deliver_reads();
     }
 }

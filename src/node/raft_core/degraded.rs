@@ -102,7 +102,7 @@ async fn catch_up(
         };
         if let Some(first_index) = first_index.take() {
             first_index.set(Some(index));
-            rpc.sequencer.parker.notify();
+            rpc.sequencer.parker().notify();
         }
         let deadline = Instant::now() + LAGGING_AFTER;
         if rpc.group.wait_applied(index, deadline).await.is_ok() {

@@ -325,7 +325,7 @@ impl Engine {
         };
         let (responses, parker) = (
             self.scatter_gather.task_responses.clone(),
-            raft.sequencer.parker.clone(),
+            raft.sequencer.parker().clone(),
         );
         let answer = move |answer| {
             responses.push(from, request_id, answer);

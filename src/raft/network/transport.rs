@@ -241,7 +241,19 @@ impl Transport {
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_on(Lane::Node, to, request)
+        self.call_with(to, |out| out.extend_from_slice(&request))
+    }
+
+    /// As [`Transport::call`], but `encode` appends the request directly to the send buffer, before this returns.
+    ///
+    /// # Errors
+    /// As [`Transport::call`].
+    pub fn call_with(
+        &self,
+        to: &NodeAddress,
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
+        self.call_on(Lane::Node, to, encode)
     }
 
     /// As [`Transport::call`], but on the lane for eventual databases, which is isolated from other traffic.
@@ -253,21 +265,21 @@ impl Transport {
         to: &NodeAddress,
         request: Bytes,
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_on(Lane::Eventual, to, request)
+        self.call_on(Lane::Eventual, to, |out| out.extend_from_slice(&request))
     }
 
     fn call_on(
         &self,
         lane: Lane,
         to: &NodeAddress,
-        request: Bytes,
+        encode: impl FnOnce(&mut Vec<u8>),
     ) -> LocalBoxFuture<'static, Result<Bytes, CallError>> {
         let target = Target {
             id: 0,
             address: to.clone(),
             lane,
         };
-        let requested = self.request(target, Kind::Call, |out| out.extend_from_slice(&request));
+        let requested = self.request(target, Kind::Call, encode);
         Box::pin(await_response(requested))
     }
 

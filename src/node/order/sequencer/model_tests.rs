@@ -10,14 +10,15 @@ use futures::channel::oneshot;
 use crate::base::error::Unavailable;
 use crate::base::limits::{BATCH_TIMEOUT_MS, ENTRY_BYTES_SOFT};
 use crate::command::Rng;
+use crate::node::order::entry::{self, HEAD_BYTES};
+use crate::node::order::forward::{ForwardCall, ForwardReply, ForwardResponder, ForwardedBatch};
+use crate::node::order::remote::Outcome;
 use crate::node::order::submission::Submission;
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::shard::BatchOrigin;
 use crate::storage::log::Position;
 
-use super::entry::{self, HEAD_BYTES};
-use super::forward::{ForwardCall, ForwardOutcome, ForwardResponder, ForwardedBatch};
-use super::sequencer::{Outgoing, State};
+use super::{Outgoing, State};
 
 const NODES: usize = 3;
 
@@ -244,7 +245,7 @@ impl World {
     /// Records the outcomes that a node has produced.
     fn collect(&mut self, node_index: usize) {
         let mut applied_now = Vec::new();
-        for outgoing in self.nodes[node_index].state.outgoing.drain(..) {
+        for outgoing in self.nodes[node_index].state.output.queued().drain(..) {
             match outgoing {
                 Outgoing::Deliver(delivery) => {
                     let locals = delivery.parts.iter().flat_map(|part| &part.local);
@@ -296,12 +297,12 @@ impl World {
         match self.calls.swap_remove(position) {
             Call::Request(from, _, forward) if lost == 0 => {
                 let result = if self.random_below(2) == 0 {
-                    ForwardOutcome::Refused
+                    Outcome::Refused
                 } else {
-                    ForwardOutcome::Unknown
+                    Outcome::Unknown
                 };
                 let state = &mut self.nodes[from].state;
-                state.on_forward_done(forward.call, &result, self.now_ms);
+                state.on_forward_done(forward.call, result, self.now_ms);
             }
             Call::Request(from, to, forward) => {
                 let leads = matches!(
@@ -310,7 +311,7 @@ impl World {
                 );
                 if !leads {
                     let state = &mut self.nodes[from].state;
-                    state.on_forward_done(forward.call, &ForwardOutcome::Refused, self.now_ms);
+                    state.on_forward_done(forward.call, Outcome::Refused, self.now_ms);
                     return;
                 }
                 let parts = entry::parts(&forward.batches).unwrap();
@@ -330,14 +331,14 @@ impl World {
             }
             Call::Response(from, call, mut receiver) => {
                 let result = match receiver.try_recv() {
-                    _ if lost == 0 => ForwardOutcome::Unknown,
+                    _ if lost == 0 => Outcome::Unknown,
                     Ok(None) => return self.calls.push(Call::Response(from, call, receiver)),
-                    Ok(Some(Ok(()))) => ForwardOutcome::Done,
-                    Ok(Some(Err(reason))) if reason.is_refusal() => ForwardOutcome::Refused,
-                    _ => ForwardOutcome::Unknown,
+                    Ok(Some(Ok(()))) => Outcome::Done(ForwardReply::Applied),
+                    Ok(Some(Err(reason))) if reason.is_refusal() => Outcome::Refused,
+                    _ => Outcome::Unknown,
                 };
                 let state = &mut self.nodes[from].state;
-                state.on_forward_done(call, &result, self.now_ms);
+                state.on_forward_done(call, result, self.now_ms);
             }
         }
     }
@@ -434,19 +435,18 @@ impl World {
                 .expect("every batch has an outcome");
             match outcome {
                 Ok(index) => {
-                    assert!(*index >= submitted.committed.min(*index), "{origin}");
                     assert!(
                         *index >= before[submitted.node],
                         "{origin} ran out of order"
                     );
                     before[submitted.node] = *index;
                     if submitted.reads {
-                        // A read may run just before the entry of a later batch.
-                        assert!(
-                            index + 1 >= submitted.committed,
-                            "{origin} was a stale read"
-                        );
+                        assert!(*index >= submitted.committed, "{origin} was a stale read");
                     } else {
+                        assert!(
+                            *index > submitted.committed,
+                            "{origin} precedes its submission"
+                        );
                         assert_eq!(log_indexes.get(&origin), Some(index), "{origin}");
                     }
                 }

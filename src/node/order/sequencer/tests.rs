@@ -10,19 +10,21 @@ use crate::base::limits::{
     ENTRY_BYTES_SOFT, ENTRY_PARTS_MAX, FORWARD_DEPOSED_MS, UNSYNCED_GRACE_MS,
 };
 use crate::command::{by_name, mutation};
+use crate::data::keyspace::OrderSlice;
 use crate::net::resp::Protocol;
+use crate::node::order::entry::{self, BatchId, HEAD_BYTES};
+use crate::node::order::forward::{ForwardResponder, ForwardedBatch};
+use crate::node::order::proxied::REMOTE_ORIGIN;
+use crate::node::order::proxy::ProxyReplies;
+use crate::node::order::queue::{Queue, RunTarget};
+use crate::node::order::remote::{Outcome, decode_replies};
 use crate::node::order::submission::{Submission, internal_caller};
 use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
 use crate::rt::{Doorbell, Parker};
 use crate::shard::{BatchOrigin, Caller, INTERNAL_CLIENT};
 use crate::storage::log::Position;
 
-use super::entry::{self, BatchId, HEAD_BYTES};
-use super::forward::{ForwardOutcome, ForwardResponder, ForwardedBatch};
-use super::proxied::REMOTE_ORIGIN;
-use super::proxy::{ProxyOutcome, ProxyReplies, Proxying};
-use super::queue::RunTarget;
-use super::sequencer::{Outgoing, Sequencer, State};
+use super::{Outgoing, Sequencer, State};
 
 /// A group that accepts and records every proposal.
 #[derive(Default)]
@@ -105,7 +107,7 @@ fn entries_read_back_however_many_batches_wait() {
                 };
                 state.committed(position, Some(tag), payload);
             }
-            for outgoing in state.outgoing.drain(..) {
+            for outgoing in state.output.queued().drain(..) {
                 if let Outgoing::Deliver(delivery) = outgoing {
                     let locals = delivery.parts.iter().flat_map(|part| &part.local);
                     answered.extend(locals.map(|local| local.origin));
@@ -140,10 +142,14 @@ fn checkpoint_install_makes_batches_in_flight_uncertain() {
         leader: 9,
         index: 1000,
     });
-    let refused = state.outgoing.drain(..).map(|outgoing| match outgoing {
-        Outgoing::Refuse(local, reason) => (local.origin, reason),
-        _ => panic!("nothing was applied"),
-    });
+    let refused = state
+        .output
+        .queued()
+        .drain(..)
+        .map(|outgoing| match outgoing {
+            Outgoing::Refuse(local, reason) => (local.origin, reason),
+            _ => panic!("nothing was applied"),
+        });
     let refused: Vec<(usize, Unavailable)> = refused.collect();
     let uncertain = |number| (number, Unavailable::Uncertain);
     assert_eq!(refused, [uncertain(0), uncertain(8)]);
@@ -195,11 +201,11 @@ fn new_term_abandons_calls_to_a_hung_leader() {
     assert_eq!((resent.leader, resent.term), (9, 2));
     assert_eq!(entry::parts(&resent.batches).unwrap().len(), 1);
     // Late responses from the hung leader are ignored.
-    state.on_forward_done(hung.call, &ForwardOutcome::Unknown, 4);
+    state.on_forward_done(hung.call, Outcome::Unknown, 4);
     state.on_read_round_done(old_round, Some(1), 4);
     state.prepare_forward(100);
     assert!(state.take_forward().is_none());
-    assert!(state.outgoing.is_empty());
+    assert!(state.output.queued().is_empty());
 }
 
 /// A read index may be that of an uncommitted entry, which the next leader's log never reaches.
@@ -220,10 +226,13 @@ fn a_read_index_of_an_older_term_is_requested_again() {
         leader: 9,
         index: 101,
     });
-    assert!(state.outgoing.is_empty());
+    assert!(state.output.queued().is_empty());
     let second = state.start_read_round(2).unwrap();
     state.on_read_round_done(second, Some(101), 2);
-    assert!(matches!(state.outgoing.front(), Some(Outgoing::Deliver(_))));
+    assert!(matches!(
+        state.output.queued().front(),
+        Some(Outgoing::Deliver(_))
+    ));
 }
 
 #[test]
@@ -236,13 +245,13 @@ fn large_writes_of_others_do_not_extend_the_timeout_of_a_lost_batch() {
     state.submit(batch(8), 1);
     state.prepare_forward(1);
     let lost = state.take_forward().unwrap();
-    state.on_forward_done(lost.call, &ForwardOutcome::Unknown, 2);
+    state.on_forward_done(lost.call, Outcome::Unknown, 2);
     state.submit(batch(16), 2);
     let now_ms = 2 * crate::base::limits::BATCH_TIMEOUT_MS;
-    state.fragment_ms = now_ms;
+    state.timeouts.on_fragment(now_ms);
     state.check_timeouts(now_ms);
     assert!(matches!(
-        state.outgoing.make_contiguous(),
+        state.output.queued().make_contiguous(),
         [Outgoing::Refuse(_, Unavailable::Uncertain)]
     ));
     state.prepare_forward(now_ms);
@@ -309,7 +318,7 @@ fn lead_under_load(
             };
             state.committed(position, Some(tag), payload);
         }
-        state.outgoing.clear();
+        state.output.queued().clear();
     }
     built
 }
@@ -389,11 +398,11 @@ fn a_call_to_a_deposed_leader_does_not_block_the_queue_until_its_timeout() {
         state.submit(commands(2), 2000);
         for now_ms in [2000, 2000 + FORWARD_DEPOSED_MS] {
             state.check_timeouts(now_ms);
-            assert!(state.outgoing.is_empty());
+            assert!(state.output.queued().is_empty());
         }
         state.check_timeouts(2001 + FORWARD_DEPOSED_MS);
         assert!(matches!(
-            state.outgoing.make_contiguous(),
+            state.output.queued().make_contiguous(),
             [Outgoing::Refuse(local, Unavailable::Uncertain)] if local.callers[0].client == 1
         ));
         assert_eq!(
@@ -422,7 +431,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         });
         state.submit(commands(1), 0);
         state.prepare_forward(0);
-        let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
+        let call = state.proxy.take_call().unwrap();
 
         // The node catches up to index 5 while the leader has yet to commit the write, at index 6.
         state.degraded = None;
@@ -433,13 +442,17 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
             state.on_read_round_done(early, Some(5), 2);
         }
         let response = [&6u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(2)].concat();
-        state.on_proxy_done(call.call, ProxyOutcome::Done(response.into()), 3);
+        state.on_proxy_done(
+            call.call,
+            Outcome::Done(decode_replies(response.into()).unwrap()),
+            3,
+        );
         if !round_ends_first {
             state.on_read_round_done(early, Some(5), 4);
         }
         state.deliver_reads();
         assert!(matches!(
-            state.outgoing.make_contiguous(),
+            state.output.queued().make_contiguous(),
             [Outgoing::Replies(..)]
         ));
 
@@ -447,7 +460,7 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
         state.on_read_round_done(late, Some(6), 6);
         state.skipped(at(6));
         assert!(matches!(
-            state.outgoing.make_contiguous(),
+            state.output.queued().make_contiguous(),
             [_, Outgoing::Deliver(read)] if read.index == 6
         ));
     }
@@ -456,7 +469,10 @@ fn read_after_a_proxied_write_waits_for_a_later_read_index() {
 #[test]
 fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
     let replies = [&9u64.to_le_bytes()[..], &b"\x01\0\0\0+".repeat(4)].concat();
-    for end in [ProxyOutcome::Done(replies.into()), ProxyOutcome::Unknown] {
+    for end in [
+        Outcome::Done(decode_replies(replies.into()).unwrap()),
+        Outcome::Unknown,
+    ] {
         let mut state = State::unpipelined(7);
         state.degraded = Some(Unavailable::Loading);
         state.set_raft_status(RaftStatus {
@@ -481,10 +497,10 @@ fn a_proxied_outcome_overtakes_the_apply_backlog_but_no_local_batch() {
         state.submit(commands(2), 0);
         state.submit(commands(3), 0);
         state.prepare_forward(0);
-        let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
+        let call = state.proxy.take_call().unwrap();
         state.on_proxy_done(call.call, end, 1);
 
-        let order = state.outgoing.iter().map(|outgoing| match outgoing {
+        let order = state.output.queued().iter().map(|outgoing| match outgoing {
             Outgoing::Deliver(read) if read.payload.is_empty() => "read".into(),
             Outgoing::Deliver(entry) => format!("entry {}", entry.index),
             Outgoing::Replies(local, _)
@@ -513,13 +529,14 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     state.submit(commands(1), 1);
     state.submit(commands(2), 1);
     state.prepare_forward(2);
-    let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
+    let call = state.proxy.take_call().unwrap();
     assert_eq!(call.leader, 9);
+    let request = call.request().to_bytes();
     state.submit(commands(3), 3);
     state.prepare_forward(3);
 
     // The leader gets one batch, without the blocking commands.
-    let mut response = leader.submit_proxied(call.request.clone()).unwrap();
+    let mut response = leader.submit_proxied(request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
     assert_eq!((local.origin, local.callers.len()), (REMOTE_ORIGIN, 4));
     for caller in local.callers.iter().rev() {
@@ -527,33 +544,42 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
         leader.proxied_replied(caller, vec![b'0' + caller.seq as u8]);
     }
     let response = response.try_recv().unwrap().flatten().unwrap();
-    state.on_proxy_done(call.call, ProxyOutcome::Done(response), 4);
-    let answered = state.outgoing.drain(..).map(|outgoing| match outgoing {
-        Outgoing::Replies(local, proxy_replies) => {
-            let replies = proxy_replies.replies.iter();
-            let replies = replies.map(|reply| reply.as_ref().map_or(b'-', |reply| reply[0]));
-            (local.callers[0].client, replies.collect())
-        }
-        _ => panic!("expected replies"),
-    });
+    state.on_proxy_done(
+        call.call,
+        Outcome::Done(decode_replies(response).unwrap()),
+        4,
+    );
+    let answered = state
+        .output
+        .queued()
+        .drain(..)
+        .map(|outgoing| match outgoing {
+            Outgoing::Replies(local, proxy_replies) => {
+                let replies = proxy_replies.replies.iter();
+                let replies = replies.map(|reply| reply.as_ref().map_or(b'-', |reply| reply[0]));
+                (local.callers[0].client, replies.collect())
+            }
+            _ => panic!("expected replies"),
+        });
     let answered: Vec<(u64, Vec<u8>)> = answered.collect();
     assert_eq!(answered, [(1, b"0-1".to_vec()), (2, b"2-3".to_vec())]);
 
     // A rejected call is retried; one with an unknown outcome is not.
-    for end in [ProxyOutcome::Refused, ProxyOutcome::Unknown] {
+    for end in [Outcome::Refused, Outcome::Unknown] {
         state.prepare_forward(1000);
-        let call = state.proxying.as_mut().and_then(Proxying::take).unwrap();
-        assert!(state.outgoing.is_empty());
+        let call = state.proxy.take_call().unwrap();
+        assert!(state.output.queued().is_empty());
         state.on_proxy_done(call.call, end, 4);
     }
-    let Some(Outgoing::Refuse(local, Unavailable::Uncertain)) = state.outgoing.pop_front() else {
+    let Some(Outgoing::Refuse(local, Unavailable::Uncertain)) = state.output.queued().pop_front()
+    else {
         panic!("expected an uncertain outcome");
     };
     assert_eq!(local.callers[0].client, 3);
-    assert!(state.queue.is_empty() && state.proxying.is_none());
+    assert!(state.queue.is_empty() && state.proxy.is_idle());
 
     // A deposed leader passes its proxied requests on to the new one.
-    let mut response = leader.submit_proxied(call.request.clone()).unwrap();
+    let mut response = leader.submit_proxied(request.clone()).unwrap();
     let local = leader.state.borrow_mut().queue.pop().unwrap().local;
     let proxy_replies = ProxyReplies {
         index: 1,
@@ -567,8 +593,8 @@ fn a_follower_with_a_full_disk_proxies_to_the_leader() {
     assert!(response.ends_with(b"in memory\r\n"));
 
     // Truncated requests are rejected.
-    for len in 0..call.request.len() {
-        assert!(leader.submit_proxied(call.request.slice(..len)).is_none());
+    for len in 0..request.len() {
+        assert!(leader.submit_proxied(request.slice(..len)).is_none());
     }
 }
 
@@ -585,13 +611,15 @@ fn entries_without_a_client_write_are_synced_unless_a_client_just_wrote_below_hi
     let mut state = State::unpipelined(7);
     // `None` stands for a digest.
     let mut is_synced = |client: Option<u64>, now_ms| {
-        state.queue = Default::default();
-        state.polled_ms = now_ms;
+        state.queue = Queue::new(7);
+        state.schedule.polled_ms = now_ms;
         match client {
             Some(client) => state.submit(write(client), now_ms),
-            None => state.digest_due = crate::data::keyspace::OrderSlice::of_code(0),
+            None => state
+                .batcher
+                .request_digest(OrderSlice::of_code(0).unwrap()),
         }
-        state.build_entry(0).unwrap().1
+        state.build_entry(0).unwrap().sync
     };
     assert!(is_synced(Some(INTERNAL_CLIENT), 1) && is_synced(None, 1));
     assert!(!is_synced(Some(5), 10));

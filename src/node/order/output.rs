@@ -1,0 +1,82 @@
+//! The deliveries and outcomes that wait for the main task to send them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::error::Unavailable;
+use crate::base::limits::DELIVERIES_WAITING_MAX;
+use crate::shard::{BatchOrigin, Delivery};
+
+use super::proxy::ProxyReplies;
+
+/// The sequencer's output.
+pub enum Outgoing {
+    /// To the shards that need it.
+    Deliver(Arc<Delivery>),
+    /// To the core that the batch came from.
+    Refuse(Arc<BatchOrigin>, Unavailable),
+    /// To the batch's core: send the held replies. The flag is false if some voter has not acknowledged.
+    Release(Arc<BatchOrigin>, bool),
+    /// To the batch's core: the leader's replies to a proxied batch.
+    Replies(Arc<BatchOrigin>, Arc<ProxyReplies>),
+}
+
+#[derive(Default)]
+pub(super) struct Output {
+    outgoing: VecDeque<Outgoing>,
+    last_delivery_id: u64,
+}
+
+impl Output {
+    pub fn next_delivery_id(&self) -> u64 {
+        self.last_delivery_id + 1
+    }
+
+    pub fn push_delivery(&mut self, delivery: Delivery) {
+        assert!(
+            delivery.id == self.next_delivery_id(),
+            "deliveries must be queued in the order of their ids"
+        );
+        self.last_delivery_id = delivery.id;
+        self.outgoing
+            .push_back(Outgoing::Deliver(Arc::new(delivery)));
+    }
+
+    /// Queues the outcome of a batch ahead of the deliveries that hold no batch of this node. A lagging node always has
+    /// a full queue of those, and its clients would wait for the shards to apply them. This node's batches keep
+    /// their order.
+    pub fn push_outcome(&mut self, outcome: Outgoing) {
+        let last_local = self.outgoing.iter().rposition(|queued| match queued {
+            Outgoing::Deliver(delivery) => delivery.parts.iter().any(|part| part.local.is_some()),
+            Outgoing::Refuse(..) | Outgoing::Release(..) | Outgoing::Replies(..) => true,
+        });
+        self.outgoing
+            .insert(last_local.map_or(0, |index| index + 1), outcome);
+    }
+
+    pub fn refuse(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
+        self.push_outcome(Outgoing::Refuse(local, reason));
+    }
+
+    /// Queues a timeout's error first, so that slow deliveries do not delay it.
+    pub fn refuse_first(&mut self, local: Arc<BatchOrigin>, reason: Unavailable) {
+        self.outgoing.push_front(Outgoing::Refuse(local, reason));
+    }
+
+    pub fn pop(&mut self) -> Option<Outgoing> {
+        self.outgoing.pop_front()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.outgoing.is_empty()
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        self.outgoing.len() < DELIVERIES_WAITING_MAX
+    }
+
+    #[cfg(test)]
+    pub fn queued(&mut self) -> &mut VecDeque<Outgoing> {
+        &mut self.outgoing
+    }
+}

@@ -1,0 +1,174 @@
+//! The entries that this node has proposed, and when it may propose the next one.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use crate::base::limits::{ENTRIES_IN_FLIGHT, ENTRIES_PIPELINED_MAX};
+use crate::node::raft_status::{Proposer, RaftRole, RaftStatus};
+
+use super::forward::ForwardResponder;
+use super::group_commit::GroupCommit;
+
+/// How soon to check again whether the group has appended the previous entry.
+const APPEND_POLL: Duration = Duration::from_micros(100);
+
+/// An entry proposed here.
+pub struct Proposal {
+    tag: u64,
+    pub term: u64,
+    pub responders: Vec<Rc<ForwardResponder>>,
+}
+
+#[derive(Default)]
+pub struct Proposals {
+    in_flight: VecDeque<Proposal>,
+    next_tag: u64,
+    /// The entry in flight is written locally, so the next may be proposed while it is replicated and applied.
+    is_write_done: bool,
+    group_commit: GroupCommit,
+    /// Entries are never pipelined to a distant quorum. Set in tests, because pipelining depends on timing.
+    is_unpipelined: bool,
+    /// The log's last index when the latest entry was proposed, while entries are pipelined.
+    proposed_after: u64,
+    /// The next entry waits for more commands until then.
+    collects_until: Option<Instant>,
+}
+
+impl Proposals {
+    #[cfg(test)]
+    pub fn unpipelined() -> Self {
+        Proposals {
+            is_unpipelined: true,
+            ..Proposals::default()
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub fn next_tag(&self) -> u64 {
+        self.next_tag
+    }
+
+    /// Whether another entry may be in flight now. If it may later, `collects_until` says when.
+    pub fn may_propose(
+        &mut self,
+        group: &impl Proposer,
+        role: RaftRole,
+        commands_waiting: impl FnOnce() -> usize,
+    ) -> bool {
+        let Some(at) = self.pipelines_at(role) else {
+            return self.has_free_slot();
+        };
+        // Twice the usual number: a late commit must not hold up the next entries.
+        if self.in_flight.len() >= 2 * ENTRIES_PIPELINED_MAX {
+            return false;
+        }
+        if self.in_flight.is_empty() {
+            return true;
+        }
+        // An entry that is not appended yet may still be refused, and its successor accepted.
+        let now = Instant::now();
+        let at = match group.last_index() > self.proposed_after {
+            true => at,
+            false => at.max(now + APPEND_POLL),
+        };
+        if at > now && commands_waiting() > 0 {
+            self.collects_until = Some(at);
+        }
+        at <= now
+    }
+
+    /// Records that the entry with [`Proposals::next_tag`] is about to be proposed.
+    pub fn start(
+        &mut self,
+        group: &impl Proposer,
+        status: RaftStatus,
+        sync: bool,
+        responders: Vec<Rc<ForwardResponder>>,
+    ) {
+        if self.pipelines_at(status.role).is_some() {
+            self.proposed_after = group.last_index();
+        } else {
+            assert!(
+                self.has_free_slot(),
+                "an entry must be written before the next is proposed"
+            );
+        }
+        let tag = self.next_tag;
+        self.next_tag += 1;
+        self.is_write_done = false;
+        self.group_commit.proposed(tag, sync, Instant::now());
+        self.in_flight.push_back(Proposal {
+            tag,
+            term: status.term,
+            responders,
+        });
+    }
+
+    /// Returns whether the completed log write allows another entry.
+    pub fn on_log_write_done(&mut self, role: RaftRole) -> bool {
+        self.group_commit.written(Instant::now());
+        let may_follow = role == RaftRole::Standalone || !self.group_commit.waits_for_commit();
+        self.is_write_done = may_follow && !self.in_flight.is_empty();
+        self.is_write_done
+    }
+
+    /// Removes a proposal that has committed or failed.
+    pub fn take(&mut self, tag: u64) -> Option<Proposal> {
+        let index = self.in_flight.iter().position(|one| one.tag == tag)?;
+        self.is_write_done = false;
+        self.group_commit.on_entry_done(tag, Instant::now());
+        self.in_flight.remove(index)
+    }
+
+    /// After a commit, records how many commands the next entry can expect.
+    pub fn collect(&mut self, commands: usize) {
+        self.group_commit.collect(commands, Instant::now());
+    }
+
+    /// Whether the next entry waits for more commands.
+    pub fn should_delay(
+        &mut self,
+        role: RaftRole,
+        commands_waiting: impl FnOnce() -> usize,
+    ) -> bool {
+        let commands = match role {
+            RaftRole::Standalone => 0,
+            _ if self.pipelines_at(role).is_some() => 0,
+            _ => commands_waiting(),
+        };
+        if commands > 0 {
+            self.collects_until = self.group_commit.collects_until(commands, Instant::now());
+        }
+        self.collects_until.is_some()
+    }
+
+    /// The longest that the next entry still waits for more commands.
+    pub fn commit_delay(&self) -> Option<Duration> {
+        let until = self.collects_until?;
+        Some(until.saturating_duration_since(Instant::now()))
+    }
+
+    pub fn is_commit_delay_over(&self) -> bool {
+        self.collects_until
+            .is_some_and(|until| until <= Instant::now())
+    }
+
+    pub fn clear_commit_delay(&mut self) {
+        self.collects_until = None;
+    }
+
+    /// Whether another entry may be in flight without pipelining.
+    fn has_free_slot(&self) -> bool {
+        self.in_flight.len() < ENTRIES_IN_FLIGHT + usize::from(self.is_write_done)
+    }
+
+    fn pipelines_at(&self, role: RaftRole) -> Option<Instant> {
+        self.group_commit
+            .pipelines_at()
+            .filter(|_| !self.is_unpipelined && role != RaftRole::Standalone)
+    }
+}

@@ -1,0 +1,242 @@
+//! Remote execution of commands: the request, its replies and the outcome of a call.
+//!
+//! A degraded follower (`proxy`) and a node of another group (`groups::forwarder`) both send this request, each after
+//! its own header. Their queues differ: a follower keeps one order for the whole node, including its batches in the
+//! log, while calls to other groups keep an order for each connection.
+//!
+//! | bytes of a request | meaning |
+//! |---|---|
+//! | 1 | 1: sync the writes; 2: sync them on every voter |
+//! | 4 | count of commands |
+//! | 1 each | 1: a read; 2: the client speaks RESP3 |
+//! | 4 | length of the writes |
+//! | .. | the writes, then the reads, as `command::mutation` lays them out |
+//!
+//! | bytes of a response | meaning |
+//! |---|---|
+//! | 8 | a log index at or after the writes |
+//! | .. | the replies in the order of the commands: 4 bytes length, then the reply |
+//!
+//! All numbers are little-endian. An empty reply says that the command did not run, because another group serves its
+//! slot.
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::base::config::Durability;
+use crate::base::limits::FORWARD_DEPOSED_MS;
+use crate::command::mutation;
+use crate::net::resp::Protocol;
+use crate::raft::CallError;
+use crate::raft::response::{ERROR, OK};
+
+pub const SYNC: u8 = 1;
+pub const ALL: u8 = 2;
+
+pub const READ: u8 = 1;
+pub const RESP3: u8 = 2;
+
+/// The status byte of a response for [`Outcome::Refused`].
+pub const REFUSED: u8 = 1;
+/// The status byte of a response for [`Outcome::Unknown`].
+pub const UNKNOWN: u8 = 2;
+
+/// How a call with commands has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome<T> {
+    Done(T),
+    /// Certainly nothing has run, so the commands may be sent again.
+    Refused,
+    /// The commands may have run.
+    Unknown,
+}
+
+/// The result of a request.
+#[derive(Debug, Default)]
+pub struct Executed {
+    /// A log index at or after the writes.
+    pub index: u64,
+    pub replies: Vec<Bytes>,
+}
+
+impl<T> Outcome<T> {
+    /// The outcome of a call that has failed in the transport.
+    pub fn of_error(error: &CallError) -> Self {
+        match error {
+            CallError::NotSent(_) => Outcome::Refused,
+            CallError::NoResponse(_) | CallError::Refused(_) => Outcome::Unknown,
+        }
+    }
+}
+
+impl Outcome<Executed> {
+    /// Decodes a response from its status byte and its replies. Returns `None` if it is truncated.
+    pub fn decode(status: u8, replies: Bytes) -> Option<Self> {
+        match status {
+            OK => decode_replies(replies).map(Outcome::Done),
+            REFUSED | ERROR => Some(Outcome::Refused),
+            _ => Some(Outcome::Unknown),
+        }
+    }
+}
+
+/// Limits how long a call waits for a leader that has been replaced.
+#[derive(Default)]
+pub struct DeposedTimer {
+    since_ms: Option<u64>,
+}
+
+impl DeposedTimer {
+    /// Records whether the callee is deposed now. Returns whether to abandon the call.
+    pub fn tick(&mut self, is_deposed: bool, now_ms: u64) -> bool {
+        self.since_ms = is_deposed.then(|| self.since_ms.unwrap_or(now_ms));
+        self.since_ms
+            .is_some_and(|since_ms| now_ms > since_ms + FORWARD_DEPOSED_MS)
+    }
+}
+
+/// A request that borrows its commands, so that encoding makes their only copy.
+#[derive(Default)]
+pub struct Request<'a> {
+    flags: u8,
+    /// Each command with its flags.
+    commands: Vec<(u8, &'a [u8])>,
+    write_bytes: usize,
+    read_bytes: usize,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn with_flags(flags: u8) -> Self {
+        Request {
+            flags,
+            ..Request::default()
+        }
+    }
+
+    /// An empty request whose writes have this durability.
+    pub fn with_durability(level: Durability) -> Self {
+        let mut request = Request::default();
+        request.raise(level);
+        request
+    }
+
+    /// Makes the writes at least this durable.
+    pub fn raise(&mut self, level: Durability) {
+        self.flags |= flags_of(level);
+    }
+
+    /// Adds a command, encoded as a mutation.
+    pub fn push(&mut self, command: &'a [u8], is_read: bool, protocol: Protocol) {
+        let (bytes, read) = match is_read {
+            true => (&mut self.read_bytes, READ),
+            false => (&mut self.write_bytes, 0),
+        };
+        *bytes += command.len();
+        let flags = match protocol {
+            Protocol::Resp2 => read,
+            Protocol::Resp3 => read | RESP3,
+        };
+        self.commands.push((flags, command));
+    }
+
+    /// Appends the request to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(9 + self.commands.len() + self.write_bytes + self.read_bytes);
+        out.put_u8(self.flags);
+        out.put_u32_le(self.commands.len() as u32);
+        out.extend(self.commands.iter().map(|(flags, _)| flags));
+        out.put_u32_le(self.write_bytes as u32);
+        for section in [0, READ] {
+            for (flags, command) in &self.commands {
+                if flags & READ == section {
+                    out.extend_from_slice(command);
+                }
+            }
+        }
+    }
+
+    pub fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes.into()
+    }
+}
+
+/// Copies a request without `cleared_flags`, and replaces each write by what `rewrite` appends for it. Returns `None`
+/// if the request is truncated.
+pub fn rewrite_request(
+    mut request: &[u8],
+    cleared_flags: u8,
+    mut rewrite: impl FnMut(&[u8], &mut Vec<u8>),
+) -> Option<Bytes> {
+    let mut out = vec![request.try_get_u8().ok()? & !cleared_flags];
+    let count = request.try_get_u32_le().ok()?;
+    out.put_u32_le(count);
+    out.put_slice(request.split_off(..count as usize)?);
+    let length = request.try_get_u32_le().ok()? as usize;
+    let mut writes = request.split_off(..length)?;
+    out.put_u32_le(0);
+    let start = out.len();
+    while !writes.is_empty() {
+        let write = writes.split_off(..mutation::head(writes)?.length)?;
+        rewrite(write, &mut out);
+    }
+    let length = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&length.to_le_bytes());
+    out.put_slice(request);
+    Some(out.into())
+}
+
+/// The flags of a request whose writes have this durability.
+pub(super) fn flags_of(level: Durability) -> u8 {
+    match level {
+        Durability::Low | Durability::Medium => 0,
+        Durability::High => SYNC,
+        Durability::All => SYNC | ALL,
+    }
+}
+
+/// Decodes a response into its log index and replies. Returns `None` if it is truncated.
+pub fn decode_replies(mut response: Bytes) -> Option<Executed> {
+    let index = response.try_get_u64_le().ok()?;
+    let mut replies = Vec::new();
+    while response.has_remaining() {
+        let length = response.try_get_u32_le().ok()? as usize;
+        if length > response.len() {
+            return None;
+        }
+        replies.push(response.split_to(length));
+    }
+    Some(Executed { index, replies })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_has_its_writes_before_its_reads() {
+        let mut request = Request::with_durability(Durability::All);
+        request.push(b"r", true, Protocol::Resp3);
+        request.push(b"WW", false, Protocol::Resp2);
+        request.push(b"s", true, Protocol::Resp2);
+        assert_eq!(
+            &request.to_bytes()[..],
+            b"\x03\x03\0\0\0\x03\0\x01\x02\0\0\0WWrs"
+        );
+    }
+
+    #[test]
+    fn rewriting_replaces_the_writes_and_keeps_the_reads() {
+        let encode = |level, write: &[u8]| {
+            let mut request = Request::with_durability(level);
+            request.push(b"read", true, Protocol::Resp3);
+            request.push(write, false, Protocol::Resp2);
+            request.to_bytes()
+        };
+        let mut write = Vec::new();
+        mutation::write_slices(&mut write, 1, mutation::MANY, 0, &[b"key"]);
+        let request = encode(Durability::All, &write);
+        let rewritten = rewrite_request(&request, ALL, |_, out| out.push(b'W'));
+        assert_eq!(rewritten, Some(encode(Durability::High, b"W")));
+    }
+}
