@@ -207,6 +207,27 @@ fn spawn_load(
     Ok((receivers, store))
 }
 
+/// Builds shard `id` from its part of the checkpoint. `checkpoint_index` is called after the last chunk, and returns
+/// `None` if there is no checkpoint.
+pub(super) fn load_shard(
+    config: &Config,
+    layout: Layout,
+    id: usize,
+    chunks: impl IntoIterator<Item = Vec<u8>>,
+    checkpoint_index: impl FnOnce() -> Option<u64>,
+) -> Result<Shard, Fatal> {
+    let mut shard = Shard::new(id, layout.shards, SEED);
+    let installed = shard.install_all(chunks);
+    installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
+    if let Some(index) = checkpoint_index() {
+        shard.loaded(index);
+    }
+    if config.is_witness() {
+        shard.set_catalog(catalog_of_witness(config)?);
+    }
+    Ok(shard)
+}
+
 impl Running {
     /// The channel on which to send [`Event::StopRequested`].
     pub fn sender(&self) -> Sender<Event> {
@@ -281,22 +302,12 @@ impl CoreStart {
     ) -> Result<(), Fatal> {
         // Bind the listeners first, so that a port conflict is reported before the checkpoint is loaded.
         let front = front(self.core)?;
-        let mut shard = self
-            .layout
-            .shard_on(self.core)
-            .map(|shard| Shard::new(shard, self.layout.shards, SEED));
-        if let (Some(shard), Some(chunks)) = (&mut shard, &self.chunks) {
-            let installed = shard.install_all(chunks);
-            installed.map_err(|reason| Fatal::Setup(format!("the checkpoint: {reason}")))?;
-            if let Some(index) = self.loaded_index.get() {
-                shard.loaded(*index);
-            }
-        }
-        if let Some(shard) = &mut shard
-            && self.config.is_witness()
-        {
-            shard.set_catalog(catalog_of_witness(&self.config)?);
-        }
+        let shard = self.layout.shard_on(self.core).map(|id| {
+            let chunks = self.chunks.iter().flatten();
+            let index = || self.loaded_index.get().copied();
+            load_shard(&self.config, self.layout, id, chunks, index)
+        });
+        let shard = shard.transpose()?;
         let store = match &self.store {
             None => None,
             Some(store) => Some(store.recv().unwrap_or_else(|_| {

@@ -1,31 +1,21 @@
-//! The main task of a core: its event loop.
+//! The main task of a core: runs the event loop (`iteration`) on the ring, and drains the connections at shutdown.
 //!
-//! An iteration takes the ring's completions, runs requests, messages and deliveries, submits its batch of writes, and
-//! sends one buffer of replies per connection. An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions,
-//! timers and other cores wake it.
+//! An idle core sleeps in the ring ([`Ring::submit_and_wait`]), where completions, timers and other cores wake it.
 
 use std::cell::RefCell;
 use std::io;
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::base::limits::SHUTDOWN_TRANSFER_TIMEOUT_MS;
 use crate::node::core::engine::Engine;
-use crate::rt::{self, Completion, Parker, Ring, allocator, blocking, preempt};
+use crate::rt::{Completion, Parker, Ring, allocator, blocking, preempt};
 
 use super::front::Front;
 use super::idle::{BYTES_PER_UNIT, IdleWatch};
-
-/// Interval of periodic work, such as expiry and idle timeouts.
-const TICK_MS: u64 = 100;
-
-/// How often the main task yields so that the Raft tasks can take an entry from proposal to delivery, before it sends
-/// replies without that entry's.
-const RAFT_YIELDS_MAX: usize = 12;
-
-/// Inline log syncs per iteration, at most. During one, other cores may submit the batches for the next.
-const INLINE_SYNCS_MAX: usize = 4;
+use super::iteration::{CoreIo, EventLoop, RAFT_YIELDS_MAX};
 
 /// How long a stopping core waits for replies to be read, in ms.
 const DRAIN_MS: u64 = 2000;
@@ -80,120 +70,122 @@ impl<F: Front> Core<F> {
 
     /// `deferred` gets the completions that arrive while the task is preempted.
     async fn run_loop(&mut self, deferred: &RefCell<Vec<Completion>>) -> io::Result<()> {
-        let mut completions: Vec<Completion> = Vec::with_capacity(1024);
-        let (mut next_tick_ms, mut idle) = (0, IdleWatch::default());
+        let mut event_loop = EventLoop::new(self.parker.clone());
+        let mut io = RingIo {
+            core: self,
+            completions: Vec::with_capacity(1024),
+            deferred,
+            idle: IdleWatch::default(),
+        };
         let (mut draining_until_ms, mut drained) = (None, false);
         loop {
-            self.engine.start_iteration();
-            blocking::allow(self.engine.may_sync_inline());
-            let now_ms = self.engine.now_ms();
-            for completion in completions.drain(..) {
-                if let Completion::Received {
-                    result: Ok(bytes), ..
-                } = &completion
-                {
-                    idle.record((bytes / BYTES_PER_UNIT) as u64);
-                }
-                self.front
-                    .complete(&self.ring, completion, &mut self.engine);
-            }
-            self.ring.publish_buffers();
-            self.engine.reserve_apply_time();
-            let mut busy = self.engine.receive(&mut self.front);
-            busy |= self.engine.expire_step();
-            busy |= self.engine.capture_step(&mut self.front, &self.parker);
-            busy |= self.engine.scan_slot();
-            busy |= self.engine.drop_unowned_step();
-            busy |= self.engine.install_step(&mut self.front, &self.parker);
-            busy |= self.front.resume(&self.ring, &mut self.engine);
-            if self.engine.take_started_serving() {
-                self.front.open(&self.ring);
-            }
-            // Tick at once if the wall clock was set back.
-            if now_ms >= next_tick_ms || next_tick_ms - now_ms > TICK_MS {
-                next_tick_ms = now_ms + TICK_MS;
-                self.front.tick(&self.ring, &mut self.engine);
-                self.engine.tick();
-                // A preempted script may have deferred completions, whose buffers are in use.
-                if idle.tick() && deferred.borrow().is_empty() {
-                    self.ring.release_buffers();
-                    allocator::release();
-                }
-            }
-            // A proposal or a completed log write makes the Raft tasks runnable.
-            let file_op_done = self.ring.take_file_completed();
-            if file_op_done {
-                self.engine.on_log_write_done();
-            }
-            if self.engine.end_iteration() | file_op_done {
-                busy |= self.let_raft_run().await;
-            }
-            for _ in 0..INLINE_SYNCS_MAX {
-                completions.append(&mut deferred.borrow_mut());
-                if !self.ring.run_inline_writes(&mut completions)? {
-                    break;
-                }
-                self.engine.on_log_write_done();
-                busy |= self.let_raft_run().await;
-            }
-            idle.record(busy.into());
-            let is_held = self.flush(now_ms);
-            if self.stop.load(Ordering::Relaxed) || self.engine.fault().is_some() {
+            let iteration = event_loop.iterate(&mut io).await?;
+            io.idle.record(iteration.is_busy.into());
+            let (core, now_ms) = (&mut *io.core, iteration.now_ms);
+            if core.stop.load(Ordering::Relaxed) || core.engine.fault().is_some() {
                 let until_ms = *draining_until_ms.get_or_insert(now_ms + DRAIN_MS);
-                let has_fault = self.engine.fault().is_some();
+                let has_fault = core.engine.fault().is_some();
                 let is_graceful = !has_fault && now_ms + DRAIN_MS - GRACEFUL_MS < until_ms;
-                self.front.close(&self.ring, is_graceful);
+                core.front.close(&core.ring, is_graceful);
                 // Transfer leadership before exiting, so that the other nodes' clients keep a leader.
-                let has_left = has_fault || self.engine.leave(&self.parker) || now_ms >= until_ms;
+                let has_left = has_fault || core.engine.leave(&core.parker) || now_ms >= until_ms;
                 if now_ms >= until_ms {
-                    self.front.abandon();
+                    core.front.abandon();
                 }
                 // Until the front end is closed, the kernel may still send from its memory.
-                let is_closed = self.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
-                if !drained && is_closed && has_left && !is_held {
+                let is_closed = core.front.is_closed() || now_ms >= until_ms + SOCKET_RELEASE_MS;
+                if !drained && is_closed && has_left && !iteration.holds_replies {
                     drained = true;
-                    self.undrained.fetch_sub(1, Ordering::SeqCst);
+                    core.undrained.fetch_sub(1, Ordering::SeqCst);
                 }
                 // Until all cores are drained, their clients may need this core's shard or log.
-                let all_drained = self.undrained.load(Ordering::SeqCst) == 0;
+                let all_drained = core.undrained.load(Ordering::SeqCst) == 0;
                 if drained && (all_drained || has_fault || now_ms >= until_ms) {
                     return Ok(());
                 }
             }
-            let tick = Duration::from_millis(next_tick_ms.saturating_sub(now_ms));
-            let sleep_max = self.engine.sleep_duration(tick);
-            let (ring, engine, front) = (&self.ring, &self.engine, &self.front);
-            completions.append(&mut deferred.borrow_mut());
-            let has_work = || engine.has_work() || front.has_work();
-            ring.submit_and_wait(&mut completions, busy, sleep_max, has_work)
+            let sleep_max = core.engine.sleep_duration(iteration.until_tick);
+            io.completions.append(&mut deferred.borrow_mut());
+            let has_work = || core.engine.has_work() || core.front.has_work();
+            core.ring
+                .submit_and_wait(&mut io.completions, iteration.is_busy, sleep_max, has_work)
                 .await?;
         }
     }
+}
 
-    /// Sends the iteration's replies. Returns true if they have to wait instead.
-    fn flush(&mut self, now_ms: u64) -> bool {
-        let is_held = self.engine.holds_replies();
-        if !is_held {
-            self.front.flush(&self.ring, now_ms);
-            self.engine.on_flushed();
-        }
-        is_held
+/// A core's I/O on its ring.
+struct RingIo<'a, F> {
+    core: &'a mut Core<F>,
+    /// The completions for the next iteration.
+    completions: Vec<Completion>,
+    /// The completions that arrived while the task was preempted.
+    deferred: &'a RefCell<Vec<Completion>>,
+    idle: IdleWatch,
+}
+
+impl<F: Front> CoreIo for RingIo<'_, F> {
+    type Clients = F;
+
+    fn engine(&mut self) -> impl DerefMut<Target = Engine> {
+        &mut self.core.engine
     }
 
-    /// Lets this executor's Raft tasks advance the proposed entry as far as possible without I/O, so that its replies
-    /// are sent in this iteration.
-    async fn let_raft_run(&mut self) -> bool {
-        let mut any = false;
-        for _ in 0..RAFT_YIELDS_MAX {
-            if !self.engine.is_proposing() || self.ring.has_file_to_submit() {
-                break;
+    fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut F) -> R) -> R {
+        step(&mut self.core.engine, &mut self.core.front)
+    }
+
+    fn handle_completions(&mut self) {
+        let core = &mut *self.core;
+        blocking::allow(core.engine.may_sync_inline());
+        for completion in self.completions.drain(..) {
+            if let Completion::Received {
+                result: Ok(bytes), ..
+            } = &completion
+            {
+                self.idle.record((bytes / BYTES_PER_UNIT) as u64);
             }
-            rt::yield_now().await;
-            if self.engine.receive(&mut self.front) {
-                any = true;
-                self.engine.end_iteration();
-            }
+            core.front
+                .complete(&core.ring, completion, &mut core.engine);
         }
-        any
+        core.ring.publish_buffers();
+    }
+
+    fn resume_clients(&mut self) -> bool {
+        let core = &mut *self.core;
+        core.front.resume(&core.ring, &mut core.engine)
+    }
+
+    fn accept_clients(&mut self) {
+        self.core.front.open(&self.core.ring);
+    }
+
+    fn tick_clients(&mut self) {
+        self.core.front.tick(&self.core.ring, &mut self.core.engine);
+    }
+
+    fn release_idle_memory(&mut self) {
+        // A preempted script may have deferred completions, whose buffers are in use.
+        if self.idle.tick() && self.deferred.borrow().is_empty() {
+            self.core.ring.release_buffers();
+            allocator::release();
+        }
+    }
+
+    fn take_file_completed(&mut self) -> bool {
+        self.core.ring.take_file_completed()
+    }
+
+    fn has_file_to_submit(&self) -> bool {
+        self.core.ring.has_file_to_submit()
+    }
+
+    fn run_inline_writes(&mut self) -> io::Result<bool> {
+        self.completions.append(&mut self.deferred.borrow_mut());
+        self.core.ring.run_inline_writes(&mut self.completions)
+    }
+
+    fn flush(&mut self, now_ms: u64) {
+        self.core.front.flush(&self.core.ring, now_ms);
     }
 }

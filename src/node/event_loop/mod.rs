@@ -17,6 +17,7 @@ mod idle;
 mod inbox;
 #[cfg(test)]
 mod install_tests;
+mod iteration;
 mod main_task;
 mod reclaim;
 #[cfg(feature = "sim")]

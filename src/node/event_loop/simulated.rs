@@ -1,7 +1,8 @@
-//! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the event loop of
-//! [`Core`](super::Core) without a ring.
+//! A simulated node: the real engine, Raft group and cluster code on a virtual disk. It runs the server's event loop
+//! (`iteration`) without a ring.
 
 use std::cell::{Cell, RefCell};
+use std::ops::DerefMut;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::node::core::event::Event;
 use crate::node::core::message::Message;
 use crate::node::core::shared::Shared;
 use crate::node::order::entry;
-use crate::node::raft_core::{PersistentState, SEED, recover_on, start_raft_on};
+use crate::node::raft_core::{PersistentState, recover_on, start_raft_on};
 use crate::raft::{ChangeError, Group, State};
 use crate::rt::mesh::mesh;
 use crate::rt::{self, Doorbell, Parker};
@@ -34,11 +35,8 @@ use crate::storage::checkpoint::{CheckpointDb, Store};
 use crate::storage::log::Log;
 use crate::storage::log::meta::{Meta, MetaDisk};
 
-/// Interval of periodic work, as in `main_task`.
-const TICK_MS: u64 = 100;
-
-/// As in `main_task`.
-const RAFT_YIELDS_MAX: usize = 12;
+use super::boot::load_shard;
+use super::iteration::{CoreIo, EventLoop, TICK_MS};
 
 /// The storage that survives a node's restarts.
 pub struct Disks {
@@ -66,6 +64,8 @@ pub trait SimulatedFront: Clients {
 struct SimulatedCore<W> {
     engine: Rc<RefCell<Engine>>,
     front: Rc<RefCell<W>>,
+    /// The clients may have requests that no wakeup will signal.
+    must_resume: bool,
     parker: Parker,
     write_ended: Rc<Cell<bool>>,
     fault: Rc<RefCell<Option<String>>>,
@@ -94,7 +94,7 @@ impl Running {
     ) -> Result<Running, Fatal> {
         let setup = |error: std::io::Error| Fatal::Setup(error.to_string());
         let store = Arc::new(Store::on(disks.checkpoint_db));
-        let mut shards = load(&store, layout)?;
+        let mut shards = load(&config, &store, layout)?;
         let doorbells: Vec<Doorbell> = (0..layout.cores)
             .map(|_| Doorbell::new())
             .collect::<Result<_, _>>()
@@ -127,6 +127,7 @@ impl Running {
             let simulated = SimulatedCore {
                 engine,
                 front: front(core),
+                must_resume: false,
                 parker: parker.clone(),
                 write_ended: write_ended.clone(),
                 fault: fault.clone(),
@@ -296,26 +297,21 @@ pub async fn recover(config: &Config, disks: Disks, recovery: &Recovery) -> Resu
     recover_on(config, storage, recovery, version, slots).await
 }
 
-fn load(store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
-    let shards: Vec<_> = (0..layout.shards)
-        .map(|shard| std::sync::Mutex::new(Shard::new(shard, layout.shards, SEED)))
-        .collect();
-    let sink = |shard: usize| {
-        let shard = &shards[shard];
-        move |chunk: Vec<u8>| {
-            let mut shard = shard.lock().map_err(|_| Fatal::Setup("poisoned".into()))?;
-            shard.install_chunk(&chunk).map_err(Fatal::Setup)
+/// Loads the newest checkpoint, without the server's loader thread.
+fn load(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Shard>>, Fatal> {
+    let queues: Vec<_> = (0..layout.shards).map(|_| unbounded::<Vec<u8>>()).collect();
+    let sink = |id: usize| {
+        let (sender, _) = &queues[id];
+        move |chunk| {
+            // Sending cannot fail, because `queues` holds the receiver.
+            let _ = sender.send(chunk);
+            Ok(())
         }
     };
-    let loaded = store.load(layout.shards, sink, |_, _| {})?;
-    let loaded_shards = shards.into_iter().map(|shard| {
-        let mut shard = shard.into_inner().ok()?;
-        if let Some(meta) = &loaded {
-            shard.loaded(meta.origin.index);
-        }
-        Some(shard)
-    });
-    Ok(loaded_shards.collect())
+    let meta = store.load(layout.shards, sink, |_, _| {})?;
+    let index = meta.map(|meta| meta.origin.index);
+    let shard = |id: usize| load_shard(config, layout, id, queues[id].1.try_iter(), || index);
+    (0..layout.shards).map(|id| shard(id).map(Some)).collect()
 }
 
 fn spawn_ticks(parker: Parker) {
@@ -329,20 +325,16 @@ fn spawn_ticks(parker: Parker) {
 
 impl<W: SimulatedFront> SimulatedCore<W> {
     /// Runs the event loop until the process ends or the engine has a fault.
-    async fn run(self) {
-        let mut next_tick_ms = 0;
+    async fn run(mut self) {
+        let mut event_loop = EventLoop::new(self.parker.clone());
         loop {
-            let (mut busy, proposed) = self.run_iteration(&mut next_tick_ms);
-            if proposed {
-                busy |= self.let_raft_run().await;
-            }
-            self.front.borrow_mut().flush();
-            self.engine.borrow_mut().on_flushed();
+            let iteration = event_loop.iterate(&mut self).await;
+            let iteration = iteration.expect("the simulator has no inline writes");
             if let Some(fault) = self.engine.borrow().fault() {
                 *self.fault.borrow_mut() = Some(fault.to_string());
                 return;
             }
-            if busy {
+            if std::mem::take(&mut self.must_resume) || iteration.is_busy {
                 rt::yield_now().await;
                 continue;
             }
@@ -358,47 +350,48 @@ impl<W: SimulatedFront> SimulatedCore<W> {
             }
         }
     }
+}
 
-    fn run_iteration(&self, next_tick_ms: &mut u64) -> (bool, bool) {
-        let (mut engine, mut front) = (self.engine.borrow_mut(), self.front.borrow_mut());
-        let (engine, front) = (&mut *engine, &mut *front);
-        engine.start_iteration();
-        let now_ms = engine.now_ms();
-        let mut busy = engine.receive(front);
-        busy |= engine.expire_step();
-        busy |= engine.capture_step(front, &self.parker);
-        busy |= engine.scan_slot();
-        busy |= engine.drop_unowned_step();
-        busy |= engine.install_step(front, &self.parker);
-        busy |= front.resume(engine);
-        if engine.take_started_serving() {
-            front.open();
-            busy = true;
-        }
-        if now_ms >= *next_tick_ms || *next_tick_ms - now_ms > TICK_MS {
-            *next_tick_ms = now_ms + TICK_MS;
-            engine.tick();
-        }
-        let ended = engine.raft.is_some() && self.write_ended.take();
-        if ended {
-            engine.on_log_write_done();
-        }
-        (busy, engine.end_iteration() | ended)
+impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
+    type Clients = W;
+
+    fn engine(&mut self) -> impl DerefMut<Target = Engine> {
+        self.engine.borrow_mut()
     }
 
-    async fn let_raft_run(&self) -> bool {
-        let mut any = false;
-        for _ in 0..RAFT_YIELDS_MAX {
-            if !self.engine.borrow().is_proposing() {
-                break;
-            }
-            rt::yield_now().await;
-            let mut engine = self.engine.borrow_mut();
-            if engine.receive(&mut *self.front.borrow_mut()) {
-                any = true;
-                engine.end_iteration();
-            }
-        }
-        any
+    fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut W) -> R) -> R {
+        step(&mut self.engine.borrow_mut(), &mut self.front.borrow_mut())
+    }
+
+    fn handle_completions(&mut self) {}
+
+    fn resume_clients(&mut self) -> bool {
+        self.with_clients(|engine, front| front.resume(engine))
+    }
+
+    fn accept_clients(&mut self) {
+        self.front.borrow_mut().open();
+        self.must_resume = true;
+    }
+
+    fn tick_clients(&mut self) {}
+
+    fn release_idle_memory(&mut self) {}
+
+    fn take_file_completed(&mut self) -> bool {
+        self.engine.borrow().raft.is_some() && self.write_ended.take()
+    }
+
+    /// Simulated I/O starts at once.
+    fn has_file_to_submit(&self) -> bool {
+        false
+    }
+
+    fn run_inline_writes(&mut self) -> std::io::Result<bool> {
+        Ok(false)
+    }
+
+    fn flush(&mut self, _now_ms: u64) {
+        self.front.borrow_mut().flush();
     }
 }

@@ -1,0 +1,169 @@
+//! One iteration of a core's event loop, generic over its I/O. The server (`main_task`) and the simulator (`simulated`)
+//! both run it.
+//!
+//! An iteration takes the I/O completions, runs requests, messages and deliveries, submits its batch of writes, and
+//! sends one buffer of replies per connection.
+//!
+//! Not done here: sleeping between iterations, and shutdown.
+
+use std::io;
+use std::ops::DerefMut;
+use std::time::Duration;
+
+use crate::client::Clients;
+use crate::node::core::engine::Engine;
+use crate::rt::{self, Parker};
+
+/// Interval of periodic work, such as expiry and idle timeouts.
+pub(super) const TICK_MS: u64 = 100;
+
+/// How often the main task yields so that the Raft tasks can take an entry from proposal to delivery, before it sends
+/// replies without that entry's.
+pub(super) const RAFT_YIELDS_MAX: usize = 12;
+
+/// Inline log syncs per iteration, at most. During one, other cores may submit the batches for the next.
+const INLINE_SYNCS_MAX: usize = 4;
+
+/// A core's engine, clients and disk.
+///
+/// The engine is borrowed for one step at a time, because the simulator inspects it while the core yields.
+pub(super) trait CoreIo {
+    type Clients: Clients;
+
+    fn engine(&mut self) -> impl DerefMut<Target = Engine>;
+
+    /// Runs an engine step that may reply to clients.
+    fn with_clients<R>(&mut self, step: impl FnOnce(&mut Engine, &mut Self::Clients) -> R) -> R;
+
+    /// Handles the client I/O that completed since the last iteration, and runs the requests that it delivered.
+    fn handle_completions(&mut self);
+
+    /// Resumes clients that had to wait. Returns whether any made progress.
+    fn resume_clients(&mut self) -> bool;
+
+    /// Starts accepting clients.
+    fn accept_clients(&mut self);
+
+    /// Enforces the clients' idle timeouts and limits. Called once per tick.
+    fn tick_clients(&mut self);
+
+    /// Releases buffers if the core has become idle. Called once per tick.
+    fn release_idle_memory(&mut self);
+
+    /// Whether a file operation has completed since the last call.
+    fn take_file_completed(&mut self) -> bool;
+
+    /// Whether a file or peer socket operation waits for the end of this iteration.
+    fn has_file_to_submit(&self) -> bool;
+
+    /// Runs the log writes that block the core. Returns whether there were any.
+    fn run_inline_writes(&mut self) -> io::Result<bool>;
+
+    /// Sends the iteration's replies. `now_ms` is Unix time.
+    fn flush(&mut self, now_ms: u64);
+}
+
+/// The result of an iteration.
+pub(super) struct Iteration {
+    /// Unix time at its start.
+    pub now_ms: u64,
+    /// It made progress, so the core must not sleep.
+    pub is_busy: bool,
+    /// Its replies were not sent. See [`Engine::holds_replies`].
+    pub holds_replies: bool,
+    /// The time from its start to the next tick. Never zero.
+    pub until_tick: Duration,
+}
+
+/// The state that a core keeps between iterations.
+pub(super) struct EventLoop {
+    parker: Parker,
+    next_tick_ms: u64,
+}
+
+impl EventLoop {
+    pub fn new(parker: Parker) -> EventLoop {
+        EventLoop {
+            parker,
+            next_tick_ms: 0,
+        }
+    }
+
+    /// Runs one iteration.
+    ///
+    /// # Errors
+    /// If [`CoreIo::run_inline_writes`] fails, which is fatal.
+    pub async fn iterate(&mut self, core: &mut impl CoreIo) -> io::Result<Iteration> {
+        core.engine().start_iteration();
+        let now_ms = core.engine().now_ms();
+        core.handle_completions();
+        let mut is_busy = core.with_clients(|engine, clients| self.run_steps(engine, clients));
+        is_busy |= core.resume_clients();
+        if core.engine().take_started_serving() {
+            core.accept_clients();
+        }
+        // Tick at once if the wall clock was set back.
+        if now_ms >= self.next_tick_ms || self.next_tick_ms - now_ms > TICK_MS {
+            self.next_tick_ms = now_ms + TICK_MS;
+            core.tick_clients();
+            core.engine().tick();
+            core.release_idle_memory();
+        }
+        // A proposal or a completed log write makes the Raft tasks runnable.
+        let file_op_done = core.take_file_completed();
+        if file_op_done {
+            core.engine().on_log_write_done();
+        }
+        let has_proposed = core.engine().end_iteration();
+        if has_proposed || file_op_done {
+            is_busy |= let_raft_run(core).await;
+        }
+        for _ in 0..INLINE_SYNCS_MAX {
+            if !core.run_inline_writes()? {
+                break;
+            }
+            core.engine().on_log_write_done();
+            is_busy |= let_raft_run(core).await;
+        }
+        let holds_replies = core.engine().holds_replies();
+        if !holds_replies {
+            core.flush(now_ms);
+            core.engine().on_flushed();
+        }
+        Ok(Iteration {
+            now_ms,
+            is_busy,
+            holds_replies,
+            until_tick: Duration::from_millis(self.next_tick_ms.saturating_sub(now_ms)),
+        })
+    }
+
+    /// Handles messages and deliveries, and advances each background job. Returns whether any made progress.
+    fn run_steps(&self, engine: &mut Engine, clients: &mut impl Clients) -> bool {
+        engine.reserve_apply_time();
+        let mut is_busy = engine.receive(clients);
+        is_busy |= engine.expire_step();
+        is_busy |= engine.capture_step(clients, &self.parker);
+        is_busy |= engine.scan_slot();
+        is_busy |= engine.drop_unowned_step();
+        is_busy |= engine.install_step(clients, &self.parker);
+        is_busy
+    }
+}
+
+/// Lets this executor's Raft tasks advance the proposed entry as far as possible without I/O, so that its replies are
+/// sent in this iteration. Returns whether the engine received anything.
+async fn let_raft_run(core: &mut impl CoreIo) -> bool {
+    let mut has_received = false;
+    for _ in 0..RAFT_YIELDS_MAX {
+        if !core.engine().is_proposing() || core.has_file_to_submit() {
+            break;
+        }
+        rt::yield_now().await;
+        if core.with_clients(Engine::receive) {
+            has_received = true;
+            core.engine().end_iteration();
+        }
+    }
+    has_received
+}
