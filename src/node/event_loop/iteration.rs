@@ -15,7 +15,7 @@ use crate::node::core::engine::Engine;
 use crate::rt::{self, Parker};
 
 /// Interval of periodic work, such as expiry and idle timeouts.
-pub(super) const TICK_MS: u64 = 100;
+const TICK_MS: u64 = 100;
 
 /// How often the main task yields so that the Raft tasks can take an entry from proposal to delivery, before it sends
 /// replies without that entry's.

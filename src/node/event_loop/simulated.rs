@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::ops::DerefMut;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crossbeam::channel::{Receiver, unbounded};
 use futures::future::select;
@@ -36,7 +35,7 @@ use crate::storage::log::Log;
 use crate::storage::log::meta::{Meta, MetaDisk};
 
 use super::boot::load_shard;
-use super::iteration::{CoreIo, EventLoop, TICK_MS};
+use super::iteration::{CoreIo, EventLoop};
 
 /// The storage that survives a node's restarts.
 pub struct Disks {
@@ -64,6 +63,8 @@ pub trait SimulatedFront: Clients {
 struct SimulatedCore<W> {
     engine: Rc<RefCell<Engine>>,
     front: Rc<RefCell<W>>,
+    /// Requests have arrived since the iteration started. This stands in for a socket's completion.
+    has_input: Rc<Cell<bool>>,
     /// The clients may have requests that no wakeup will signal.
     must_resume: bool,
     parker: Parker,
@@ -75,6 +76,7 @@ struct SimulatedCore<W> {
 pub struct Running {
     engines: Vec<Rc<RefCell<Engine>>>,
     parkers: Vec<Parker>,
+    has_input: Vec<Rc<Cell<bool>>>,
     group: Group,
     cluster: Option<Rc<Cluster>>,
     fault: Rc<RefCell<Option<String>>>,
@@ -100,6 +102,7 @@ impl Running {
             .collect::<Result<_, _>>()
             .map_err(setup)?;
         let parkers: Vec<Parker> = doorbells.iter().cloned().map(Parker::new).collect();
+        let has_input: Vec<Rc<Cell<bool>>> = (0..layout.cores).map(|_| Rc::default()).collect();
         let write_ended = disks.write_ended;
         let storage = persistent_state(disks.log, disks.may_have_lost, disks.meta, store);
         let parker = parkers[layout.raft_core].clone();
@@ -127,17 +130,18 @@ impl Running {
             let simulated = SimulatedCore {
                 engine,
                 front: front(core),
+                has_input: has_input[core].clone(),
                 must_resume: false,
                 parker: parker.clone(),
                 write_ended: write_ended.clone(),
                 fault: fault.clone(),
             };
             rt::spawn(simulated.run());
-            spawn_ticks(parker.clone());
         }
         Ok(Running {
             engines,
             parkers,
+            has_input,
             group,
             cluster,
             fault,
@@ -147,6 +151,7 @@ impl Running {
 
     /// Wakes a core whose clients have new requests.
     pub fn wake(&self, core: usize) {
+        self.has_input[core].set(true);
         self.parkers[core].notify();
     }
 
@@ -314,15 +319,6 @@ fn load(config: &Config, store: &Store, layout: Layout) -> Result<Vec<Option<Sha
     (0..layout.shards).map(|id| shard(id).map(Some)).collect()
 }
 
-fn spawn_ticks(parker: Parker) {
-    rt::spawn(async move {
-        loop {
-            rt::sleep(Duration::from_millis(TICK_MS)).await;
-            parker.notify();
-        }
-    });
-}
-
 impl<W: SimulatedFront> SimulatedCore<W> {
     /// Runs the event loop until the process ends or the engine has a fault.
     async fn run(mut self) {
@@ -339,12 +335,11 @@ impl<W: SimulatedFront> SimulatedCore<W> {
                 continue;
             }
             self.parker.arm();
-            if self.engine.borrow().has_work() {
+            if self.has_input.get() || self.engine.borrow().has_work() {
                 self.parker.disarm();
                 rt::yield_now().await;
             } else {
-                // Ticks also wake the core.
-                let sleep_max = self.engine.borrow().sleep_duration(Duration::from_secs(1));
+                let sleep_max = self.engine.borrow().sleep_duration(iteration.until_tick);
                 let timeout = std::pin::pin!(rt::sleep(sleep_max));
                 select(std::pin::pin!(self.parker.park()), timeout).await;
             }
@@ -363,7 +358,12 @@ impl<W: SimulatedFront> CoreIo for SimulatedCore<W> {
         step(&mut self.engine.borrow_mut(), &mut self.front.borrow_mut())
     }
 
-    fn handle_completions(&mut self) {}
+    fn handle_completions(&mut self) {
+        if self.has_input.take() {
+            // The requests may use up the time budget before all of them have run.
+            self.must_resume |= self.resume_clients();
+        }
+    }
 
     fn resume_clients(&mut self) -> bool {
         self.with_clients(|engine, front| front.resume(engine))
