@@ -198,15 +198,13 @@ pub async fn start_raft_on(
     let address = membership::advertised_address(config)?;
     let mode = BootstrapMode::from_config(config);
     membership::check_witness_flag(&meta, config, is_new.then_some(&mode)).await?;
-    let withholds_vote = withheld_vote::at_start(&meta, storage.may_have_lost, config).await?;
-    clear_loss_marker(&*log)?;
+    let withholds_vote = record_log_loss(config, &meta, &*log, storage.may_have_lost).await?;
     let local = membership::local_member(&meta, config, address.as_ref()).await?;
     let sequencer = Rc::new(Sequencer::new(local.id, parker.clone()));
     let timers = Rc::new(StageTimers::default());
     let (log, shared_timers) = (timed(log, timers.clone()), timers.clone());
-    let state_machine =
-        StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
-    let state_machine = Rc::new(state_machine.for_member(&log, local.is_witness));
+    let machine = StateMachine::new(sequencer.clone(), store, layout.shards, SEED, shared_timers);
+    let state_machine = Rc::new(machine.for_member(&log, local.is_witness));
     state_machine.keep_map_in(&meta);
     let options = group_options(config, &local, is_new.then_some(&mode), withholds_vote);
     let transport = listen(config, local.id, address.is_some(), is_core_shared(layout)).await?;
@@ -214,10 +212,8 @@ pub async fn start_raft_on(
     let group = Group::start(options, entries, votes, state_machine.clone(), network).await?;
     let cluster_id = Rc::new(ClusterId::load(meta.clone(), &group).await?);
     let acks = Rc::new(Acks::new(group.clone(), log.clone(), transport.clone()));
-    let (finder, promise) = (
-        start_discovery(config, &address)?,
-        Promise::load(meta.clone())?,
-    );
+    let finder = start_discovery(config, &address)?;
+    let promise = Promise::load(meta.clone())?;
     let digests = Rc::new(Digests::new(layout.shards));
     let dispatcher = transport.zip(address).map(|(transport, address)| {
         let (relay, eventual) = peer_services(&group, &transport, &address, &parker);
@@ -280,6 +276,19 @@ pub async fn start_raft_on(
         replication_id: Cell::new(None),
     };
     Ok(raft.started(config))
+}
+
+/// Records a possible loss of entries in the meta store, then clears the log's marker. Returns whether this node
+/// withholds its vote.
+async fn record_log_loss(
+    config: &Config,
+    meta: &Meta,
+    log: &dyn Log,
+    may_have_lost: bool,
+) -> Result<bool, Fatal> {
+    let withholds_vote = withheld_vote::at_start(meta, may_have_lost, config).await?;
+    clear_loss_marker(log)?;
+    Ok(withholds_vote)
 }
 
 impl Raft {
