@@ -6,7 +6,12 @@ use std::path::{Path, PathBuf};
 use crate::source::{report, sources};
 
 /// The documents outside `docs/`.
-const OTHER_DOCUMENTS: &[&str] = &["ARCHITECTURE.md", "README.md", "perf/README.md"];
+const OTHER_DOCUMENTS: &[&str] = &[
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "README.md",
+    "perf/README.md",
+];
 
 /// The most words that a document may have, as `wc -w` counts them.
 const WORDS_MAX: &[(&str, usize)] = &[("README.md", 1000), ("ARCHITECTURE.md", 1799)];
