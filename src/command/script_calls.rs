@@ -315,12 +315,17 @@ impl<'s, 'c> ScriptCalls<'s, 'c> {
 
     fn not_declared(&self, what: &str) -> Error {
         let is_partitioned = self.context.catalog.is_partitioned();
+        // A script can store the error, so entries of older versions replay with its old wording.
+        let advice = match self.context.since(version::THIRD) {
+            true => "pass them after",
+            false => "name them behind",
+        };
         Error::new(match self.allowed {
             AllowedKeys::Slots(_) if is_partitioned => format!(
                 "ERR Script attempted to access {what} outside the slot of its declared keys"
             ),
             _ => format!(
-                "ERR Script attempted to access {what} that it does not declare: name them behind numkeys, or set \
+                "ERR Script attempted to access {what} that it does not declare: {advice} numkeys, or set \
                  script-undeclared-keys to yes"
             ),
         })

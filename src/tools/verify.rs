@@ -50,7 +50,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             }
             Ok(())
         })?;
-        outln!("{input}: {length} bytes, whole");
+        outln!("{input}: {length} bytes, intact");
     }
     for (category, count) in counts {
         outln!("  {count} x {category}");

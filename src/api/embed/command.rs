@@ -167,7 +167,7 @@ impl Command {
             return refuse(format!("'{}' cannot be the name of a command", self.name));
         }
         if custom::is_reserved(&self.name) {
-            return refuse(format!("there is a command '{}' already", self.name));
+            return refuse(format!("the command '{}' already exists", self.name));
         }
         // The arity includes the command name.
         let count = self.args.0.min(i32::MAX as usize - 1) as i32 + 1;

@@ -22,8 +22,7 @@ impl Session {
     ) -> impl Future<Output = RedisResult<Vec<Value>>> + Send + use<'s> {
         let commands = unpack(packed);
         let calls = commands.as_ref().map(|commands| self.execute_all(commands));
-        let calls =
-            calls.ok_or_else(|| RedisError::from((ErrorKind::Client, "this is no command")));
+        let calls = calls.ok_or_else(|| RedisError::from((ErrorKind::Client, "invalid command")));
         async move {
             let replies: Vec<Value> = calls?.await.into_iter().map(value).collect();
             for (args, reply) in commands.iter().flatten().zip(&replies) {
@@ -100,7 +99,7 @@ impl redis::aio::ConnectionLike for Session {
 
 fn first(replies: RedisResult<Vec<Value>>) -> RedisResult<Value> {
     let first = replies?.into_iter().next();
-    first.ok_or_else(|| RedisError::from((ErrorKind::Client, "there was no command")))
+    first.ok_or_else(|| RedisError::from((ErrorKind::Client, "empty request")))
 }
 
 /// Splits RESP bytes into the arguments of each command. Returns `None` if they are invalid.

@@ -118,8 +118,8 @@ pub trait State: Default + Clone + Serialize + DeserializeOwned + Send + 'static
             Err(Error::Command(text))
         };
         match () {
-            () if !is_name => refuse("has a name that cannot be one"),
-            () if is_taken || !type_of::<Self>().register() => refuse("is there already"),
+            () if !is_name => refuse("has an invalid name"),
+            () if is_taken || !type_of::<Self>().register() => refuse("is already registered"),
             () => Ok(()),
         }
     }

@@ -197,10 +197,9 @@ pub fn append(key: &[u8], value: &Value, each: &mut Each<'_>) -> Result<(), Stri
                 each,
             )
         }
-        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => Err(format!(
-            "the value of '{}' makes no sense",
-            key.escape_ascii()
-        )),
+        ValueRef::String(_) | ValueRef::Stream(_) | ValueRef::Custom(_) => {
+            Err(format!("the value of '{}' is invalid", key.escape_ascii()))
+        }
     }
 }
 

@@ -83,7 +83,7 @@ impl Groups {
         }
         drop(map);
         self.fence(format!(
-            "group {id} goes on in epoch {later} without this node, which has the data of epoch {local_epoch}. {START_EMPTY}"
+            "group {id} continues in epoch {later} without this node, which has the data of epoch {local_epoch}. {START_EMPTY}"
         ));
     }
 

@@ -59,12 +59,12 @@ impl Groups {
         for (kind, what, advice) in [
             (
                 Use::CrossSlot,
-                "has lately run commands that a partitioned cluster refuses",
+                "has recently run commands that a partitioned cluster refuses",
                 "",
             ),
             (
                 Use::PerGroup,
-                "has lately served requests that would reach only one group",
+                "has recently served requests that would reach only one group",
                 "",
             ),
             (

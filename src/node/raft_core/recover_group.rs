@@ -355,7 +355,7 @@ impl fmt::Display for GroupRecovery {
             let nodes: Vec<String> = self.data_nodes().map(|one| one.address.client()).collect();
             write!(
                 f,
-                "\nThe group has gone on without this node, on {}. All that was written there will be lost.",
+                "\nThe group has continued without this node, on {}. All that was written there will be lost.",
                 nodes.join(", ")
             )?;
         }
@@ -367,7 +367,7 @@ impl fmt::Display for GroupRecovery {
             )?;
             match self.survey.leader(group) {
                 Some(leader) => write!(f, "and is led by {}.", leader.address.client())?,
-                None => f.write_str("and no leader of it answers.")?,
+                None => f.write_str("and its leader is unreachable.")?,
             }
         }
         if let Some(Destination { group, .. }) = self.open_split() {

@@ -71,7 +71,7 @@ impl ReplicaofThread {
     /// # Errors
     /// The thread cannot be spawned.
     pub fn spawn(self) -> std::io::Result<()> {
-        let thread = std::thread::Builder::new().name("follow".into());
+        let thread = std::thread::Builder::new().name("replicaof".into());
         thread.spawn(move || run_replication(&self)).map(drop)
     }
 }

@@ -49,7 +49,7 @@ impl Error {
 
     /// The error for a call that was in flight when its core exited.
     pub(crate) fn abandoned() -> Error {
-        Error::Uncertain("UNCERTAIN the node stopped while the command was under way".into())
+        Error::Uncertain("UNCERTAIN the node stopped while the command was in flight".into())
     }
 }
 

@@ -181,7 +181,7 @@ fn a_stale_node_cannot_replace_a_recovered_group_that_lacks_a_quorum() {
     eventually("no quorum", || cluster.field(2, "raft_has_quorum") == "0");
     (3..5).for_each(|node| await_failure(&cluster, node));
     let refusal = [
-        "has gone on without this node",
+        "has continued without this node",
         "still runs with the current data of group 0",
     ];
     expect_exit(&recover(&mut cluster, 1, "--yes"), 1, &refusal);
@@ -193,7 +193,7 @@ fn a_group_recovered_in_isolation_cedes_slots_and_imposes_its_catalog() {
     destroy(&mut cluster, &[0, 1]);
     (3..5).for_each(|node| cluster.kill(node));
     let refusal = [
-        "no leader of it answers",
+        "its leader is unreachable",
         "add --assume-down 8192",
         "Nothing was changed.",
     ];

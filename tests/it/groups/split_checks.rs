@@ -24,13 +24,13 @@ fn a_rejected_split_lists_every_reason() {
         "-ERR the new group would have fewer copies (1 instead of 3); ",
         "tolerate fewer failures (0 instead of 1); ",
         &format!(
-            "{} has lately run commands that a partitioned cluster refuses (mget), and ",
+            "{} has recently run commands that a partitioned cluster refuses (mget), and ",
             cluster.address(follower)
         ),
         "would reach only one group (scan), and ",
         "(cluster|slots) unless every node has follower-mode redirect",
         &format!(
-            "{} has lately served requests that would reach only one group (flushall)",
+            "{} has recently served requests that would reach only one group (flushall)",
             cluster.address(3)
         ),
         ": add FORCE to split anyway",
