@@ -110,11 +110,7 @@ fn cargo_installs_from_git_and_from_the_package_and_a_dependent_crate_builds() {
     build_dir.install("from-package", &["--locked", "--path", &name]);
 
     fs::create_dir_all(build_dir.join("dependent/src")).unwrap();
-    fs::write(
-        build_dir.join("dependent/src/bin/quorate/main.rs"),
-        DEPENDENT,
-    )
-    .unwrap();
+    fs::write(build_dir.join("dependent/src/main.rs"), DEPENDENT).unwrap();
     let manifest = format!(
         "[package]\nname = 'dependent'\nedition = '2024'\n[dependencies]\nquorate = {{ path = '../{name}' }}\n"
     );
