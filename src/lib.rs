@@ -140,6 +140,10 @@
 //! Only what this page lists is API. The hidden modules serve the binary, the tests and the benchmarks;
 //! `ARCHITECTURE.md` describes them.
 
+// The simulator uses nothing above `node`, so its build omits those layers and saves the time to optimize them.
+#![cfg_attr(feature = "sim", allow(dead_code, unused_imports))]
+
+#[cfg(not(feature = "sim"))]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod api;
 #[cfg_attr(not(internal_docs), doc(hidden))]
@@ -164,16 +168,19 @@ pub mod psync;
 pub mod raft;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod rt;
+#[cfg(not(feature = "sim"))]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod server;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod shard;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod storage;
+#[cfg(not(feature = "sim"))]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tools;
 
 // Released module paths, for applications only: this crate uses the full ones.
+#[cfg(not(feature = "sim"))]
 #[doc(hidden)]
 pub use self::{
     api::{embed, http},
@@ -183,6 +190,7 @@ pub use self::{
     net::discovery,
 };
 
+#[cfg(not(feature = "sim"))]
 #[doc(inline)]
 pub use self::{
     acl::Users,

@@ -3,5 +3,6 @@
 pub mod changes;
 pub mod eventual;
 pub mod pubsub;
+#[cfg(not(feature = "sim"))]
 pub mod replicaof;
 pub mod tracking;

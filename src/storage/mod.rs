@@ -1,6 +1,6 @@
 //! The data on disk: the Raft log, checkpoints and backups.
 
-pub mod backup_store;
+pub(crate) mod backup_store;
 pub mod checkpoint;
 pub mod log;
 pub mod lsm;

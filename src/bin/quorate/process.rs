@@ -1,7 +1,5 @@
 //! The server binary: runs one node, or a command-line tool.
 
-mod mimalloc;
-
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -19,10 +17,12 @@ use quorate::server::socket::{Listening, Service};
 use quorate::storage::lsm;
 use quorate::tools;
 
+use crate::mimalloc;
+
 #[global_allocator]
 static ALLOCATOR: Counted<mimalloc::MiMalloc> = Counted(mimalloc::MiMalloc);
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     mimalloc::HOOKS.install();
     rt::raise_soft_limits();
     let args = std::env::args_os().skip(1).map(|arg| arg.into_string());
